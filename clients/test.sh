@@ -29,7 +29,7 @@ others) orders=1 markers='not gate' ;;
 esac
 
 mkdir -p "$tools"
-cp app-stack.yaml controls-seed.yaml failover-stack.yaml "$tools"
+cp -R app-stack.yaml controls-seed.yaml failover-stack.yaml project "$tools"
 
 skip() {
   printf '%s\tthe %s package\t%s\n' "$1" "$2" "$3" >>"${KEYRUM_SKIPS_FILE:-/dev/stderr}"

@@ -233,11 +233,10 @@ END
 test_localstack_variables() {
   local log
   start variables --env SERVICES='kms, s3' --env GATEWAY_LISTEN=0.0.0.0:4566,0.0.0.0:4570 --env EDGE_PORT=4571 \
-    --env EXTRA_CORS_ALLOWED_ORIGINS='http://localhost:3000,*' --env KEYRUM_PROT=1
+    --env EXTRA_CORS_ALLOWED_ORIGINS='http://localhost:3000,*'
   log=$(logs variables)
   expect 'ignoring s3 in SERVICES.*KEYRUM_FORWARD' "$log"
   expect 'ignoring \* in EXTRA_CORS_ALLOWED_ORIGINS' "$log"
-  expect 'KEYRUM_PROT has no effect' "$log"
   for port in 4570 4571; do
     expect 'is ready' "$(inside variables keyrum health http://127.0.0.1:$port)"
   done

@@ -31,6 +31,7 @@ const FILE_MODULES: &[&str] = &[
     "node/src/deployment/seed_source.rs",
     "node/src/fault_rules.rs",
     "node/src/key_stores.rs",
+    "node/src/project.rs",
     "node/src/topology.rs",
     "peers/src/certs/",
     "runtime/src/descriptors.rs",

@@ -12,13 +12,16 @@ use crate::{Cluster, Error, Facts, review};
 const ENFORCE_IAM: &str = "--enforce-iam";
 
 /// Configures and starts a [`Cluster`].
+///
+/// The nearest `keyrum.toml` in the working directory or above describes the deployment. An option overrides the setting
+/// of its name.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Builder {
     program: Option<PathBuf>,
     regions: Vec<String>,
     nodes: u8,
-    enforce_iam: bool,
+    enforce_iam: Option<bool>,
     strict: Option<bool>,
     has_seed_files: bool,
     flags: Vec<OsString>,
@@ -30,7 +33,7 @@ impl Builder {
             program: None,
             regions: Vec::new(),
             nodes: 1,
-            enforce_iam: false,
+            enforce_iam: None,
             strict: None,
             has_seed_files: false,
             flags: Vec::new(),
@@ -52,7 +55,7 @@ impl Builder {
     /// Sets whether the cluster rejects unknown roles, principals and access keys. By default, it treats them as the
     /// root user.
     pub fn enforce_iam(mut self, enforce: bool) -> Self {
-        self.enforce_iam = enforce;
+        self.enforce_iam = Some(enforce);
         self
     }
 
@@ -106,7 +109,7 @@ impl Builder {
         let program = PathBuf::from(configured.unwrap_or_else(|| "keyrum".into()));
         if let Some(ready_file) = explorer::ready_file() {
             let facts = Facts::read(Path::new(&ready_file))?;
-            if self.enforce_iam || self.has_flag(ENFORCE_IAM) {
+            if self.enforces_iam() {
                 explorer::require_enforcement(&facts.endpoint)?;
             }
             if self.has_seed_files && facts.seeded == Some(false) {
@@ -121,7 +124,7 @@ impl Builder {
         Ok(Cluster::new(program, Server::Own(process), facts, is_strict))
     }
 
-    /// Returns the arguments that precede the user's flags. `keyrum dev` rejects a repeated flag.
+    /// Returns the arguments that precede the user's flags.
     fn own_arguments(&self) -> Vec<String> {
         let mut arguments = vec!["dev".into(), "--port=0".into(), format!("--nodes={}", self.nodes)];
         if !self.regions.is_empty() {
@@ -130,10 +133,14 @@ impl Builder {
         if !self.has_flag("--data") {
             arguments.push("--ephemeral".into());
         }
-        if self.enforce_iam && !self.has_flag(ENFORCE_IAM) {
-            arguments.push(ENFORCE_IAM.into());
-        }
+        arguments.extend(self.enforce_iam.map(|is_on| format!("{ENFORCE_IAM}={is_on}")));
         arguments
+    }
+
+    /// Returns whether the flags, or else the option, turn IAM enforcement on.
+    fn enforces_iam(&self) -> bool {
+        let last = self.flags.iter().rev().find_map(|flag| flag.to_str()?.strip_prefix(ENFORCE_IAM));
+        last.map_or(self.enforce_iam == Some(true), |value| ["", "=true", "=1", "=yes", "=on"].contains(&value))
     }
 
     /// Returns whether the flags include `name`, alone or as `name=value`.
@@ -147,13 +154,13 @@ impl Builder {
 mod tests {
     use super::Builder;
 
-    /// Catches a `--data=DIR` that is overlooked, and an `--enforce-iam` that is missing or repeated.
+    /// Catches a `--data=DIR` that is overlooked, and an option that cannot override the project file.
     #[test]
     fn own_arguments_complement_the_flags() {
         let switches = |builder: Builder| builder.own_arguments()[3..].join(" ");
         let enforcing = Builder::new().enforce_iam(true);
         assert_eq!(switches(Builder::new()), "--ephemeral");
-        assert_eq!(switches(enforcing.clone()), "--ephemeral --enforce-iam");
-        assert_eq!(switches(enforcing.flag("--enforce-iam").flag("--data=keys")), "");
+        assert_eq!(switches(enforcing.clone()), "--ephemeral --enforce-iam=true");
+        assert_eq!(switches(enforcing.enforce_iam(false).flag("--data=keys")), "--enforce-iam=false");
     }
 }

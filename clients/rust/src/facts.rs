@@ -16,6 +16,8 @@ pub struct Facts {
     pub endpoint: String,
     /// Each Region's nodes, by Region name.
     pub regions: BTreeMap<String, Nodes>,
+    /// The project file, if the cluster has one.
+    pub project: Option<PathBuf>,
     /// Whether the explorer's cluster has seed files.
     pub(crate) seeded: Option<bool>,
     /// The CloudFormation stacks that the cluster has loaded.

@@ -78,6 +78,10 @@ impl Cluster {
         }
 
         let output = self.output();
+        let project = self.facts().project.as_ref().map(|file| file.display().to_string());
+        if let Some(project) = project.filter(|project| !output.contains(project)) {
+            report += &section("Project file", &[project]);
+        }
         if !output.is_empty() {
             report += &format!("The cluster's output ends with:\n{output}\n");
         }

@@ -69,6 +69,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 pub struct SupervisorSettings {
     /// Where to write the ready file.
     pub ready_file: Option<PathBuf>,
+    /// The project file, which the ready file names.
+    pub project: Option<PathBuf>,
     /// The TLS client certificate for the nodes' admin APIs, if the lab runs the nodes on emulated machines.
     pub operator: Option<Arc<OperatorConnector>>,
     /// The endpoint's API faults. Only a test cluster has them.
@@ -196,7 +198,7 @@ impl Supervisor {
             && self.has_ready_file.load(Ordering::SeqCst)
         {
             addresses
-                .write_ready_file(file, self.settings.provision.stacks())
+                .write_ready_file(file, self.settings.provision.stacks(), self.settings.project.as_deref())
                 .inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         }
         Ok(addresses)

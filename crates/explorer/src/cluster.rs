@@ -128,16 +128,18 @@ impl DevCluster {
     /// Writes a copy of the ready file that names `endpoint` instead of the cluster's endpoint, and returns its path.
     /// Keyrum's client libraries read this copy. It is assembled as text to keep the order of the Regions, because the
     /// first one is the default.
-    pub(crate) fn write_ready_file(&self, endpoint: &str) -> Result<PathBuf, Failure> {
+    pub(crate) fn write_ready_file(&self, endpoint: &str, project: Option<&Path>) -> Result<PathBuf, Failure> {
         let region = |name: &Region| format!("\"{name}\":{}", self.ready["regions"][name.as_str()]);
         let regions: Vec<String> = self.address.regions()?.iter().map(region).collect();
         // Only a cluster that has loaded CloudFormation templates reports `stacks`.
         let stacks = self.ready.get("stacks").map(|stacks| format!(",\"stacks\":{stacks}"));
+        let project = project.map(|file| format!(",\"project\":{}", Value::from(file.to_string_lossy())));
         let text = format!(
-            "{{\"endpoint\":\"{endpoint}\",\"seeded\":{},\"regions\":{{{}}}{}}}\n",
+            "{{\"endpoint\":\"{endpoint}\",\"seeded\":{},\"regions\":{{{}}}{}{}}}\n",
             self.has_seed_files,
             regions.join(","),
-            stacks.unwrap_or_default()
+            stacks.unwrap_or_default(),
+            project.unwrap_or_default()
         );
 
         let path = self.address.data_dir.join("explore.json");

@@ -74,7 +74,8 @@ pub(crate) struct Explorer<'o> {
 
 impl<'o> Explorer<'o> {
     pub(crate) fn new(options: &'o ExploreOptions, accept_rules: Vec<AcceptRule>) -> Self {
-        let result = Exploration { command: options.command_line(), ..Exploration::default() };
+        let project = options.project.as_ref().map(|file| file.display().to_string());
+        let result = Exploration { command: options.command_line(), project, ..Exploration::default() };
         Self { options, accept_rules, origins: Vec::new(), result }
     }
 

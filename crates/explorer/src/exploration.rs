@@ -284,6 +284,9 @@ pub(crate) enum Baseline {
 pub(crate) struct Exploration {
     /// The explored command.
     pub(crate) command: String,
+    /// The path of the project file, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) project: Option<String>,
     /// The outcome of the runs without faults.
     pub(crate) baseline: Baseline,
     /// The last lines that a failed baseline printed.

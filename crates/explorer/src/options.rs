@@ -45,8 +45,12 @@ pub struct ExploreOptions {
     /// The file of `--json-file`.
     pub json: Option<PathBuf>,
     pub forward: Option<UpstreamUrl>,
+    /// The project file, whose settings are among `cluster_flags`.
+    pub project: Option<PathBuf>,
     /// The flags that `keyrum dev` and the explorer have in common, each as one `--NAME=VALUE`.
     pub cluster_flags: Vec<OsString>,
+    /// The flags with which another exploration in this directory gets the same `cluster_flags`.
+    pub replay_flags: Vec<OsString>,
     /// The value of `--enforce-iam` among the arguments of `keyrum dev`, if they have one.
     pub enforce_iam: Option<bool>,
     /// The account of undeclared access keys.
@@ -58,6 +62,7 @@ impl ExploreOptions {
     /// Returns the arguments of `keyrum dev`.
     pub(crate) fn dev_arguments(&self) -> Vec<OsString> {
         let mut arguments = [&self.cluster_flags[..], &self.dev_args].concat();
+        arguments.push("--no-project".into());
         // `--forward` names the *upstream*, which serves the other AWS services. The cluster needs it too, for the
         // requests that concern both, such as AssumeRole.
         arguments.extend(self.forward.iter().map(|url| format!("--forward={url}").into()));
@@ -108,8 +113,7 @@ impl ExploreOptions {
     /// second Region does during an outage, that other case is its `parent`, and runs too.
     pub(crate) fn replay_command(&self, call: &str, fault: Fault, parent: Option<(&str, Fault)>) -> String {
         // Repeat the flags that define the cluster and the command's environment.
-        let mut flags: Vec<String> =
-            self.cluster_flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
+        let mut flags: Vec<String> = self.replay_flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
         flags.extend(self.dev_args.iter().map(|argument| format!("--dev-arg={}", argument.to_string_lossy())));
         flags.extend(self.forward.iter().map(|url| format!("--forward={url}")));
         flags.extend(self.setup.iter().map(|setup| format!("--setup={setup}")));

@@ -307,7 +307,7 @@ impl ExploreSession {
         }
         .with_first_use(|name| cluster.first_use_region(name));
 
-        let ready_file = cluster.write_ready_file(&environment.endpoint)?;
+        let ready_file = cluster.write_ready_file(&environment.endpoint, options.project.as_deref())?;
         let first_region = environment.regions[0].as_str();
         let accounts = initial_state::accounts_by_access_key(&cluster.address.data_dir, first_region).await?;
         Ok(Self {

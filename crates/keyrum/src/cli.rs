@@ -27,9 +27,11 @@ mod log;
 mod outputs;
 pub(crate) mod parser;
 mod policy;
+mod project;
 mod role;
 mod suggestions;
 mod test;
+mod variable_names;
 mod xks;
 
 pub(crate) use self::role::{CreateSession, RoleArgs};
@@ -47,6 +49,7 @@ pub(crate) use key_files::{KeyFiles, LockArgs, UnlockArgs};
 pub(crate) use lab::{Lab, LabCompare, LabOutputs, LabReport, LabSim, LabSweep};
 pub(crate) use log::{Log, LogShow, LogVerify};
 pub(crate) use policy::{Explain, Policy};
+pub(crate) use project::{NamedProject, ProjectChoice, ShowProject};
 pub(crate) use test::{ListCalls, Test};
 pub(crate) use xks::{Hsm, HsmModule, XksCommand, XksFault, XksProxy, XksRotate, XksRun};
 
@@ -97,7 +100,7 @@ pub(crate) enum CliCommand {
     /// Run a local cluster with all Regions and nodes in one process
     ///
     /// Every flag can also be set with an environment variable. For example, KEYRUM_ALLOW_ORIGIN sets --allow-origin. A
-    /// flag on the command line overrides its variable.
+    /// flag on the command line overrides its variable, and both override the project file, keyrum.toml.
     #[command(after_help = "`keyrum dev --help` lists all flags, with details and examples.")]
     #[command(after_long_help = "Examples:
   # Start two Regions of three nodes each, and keep their data in .keyrum
@@ -129,6 +132,14 @@ pub(crate) enum CliCommand {
     /// If you select no cluster and none is found, this command tries 127.0.0.1:4599. `keyrum cluster status` shows
     /// each node.
     Status(ClusterSelector),
+    /// Show the project file, keyrum.toml, and the settings that apply
+    ///
+    /// The nearest keyrum.toml in the working directory or above describes the deployment for `keyrum dev`, the test
+    /// packages, `lab explore`, `failover check` and `policy explain`. A flag or its variable replaces the file's setting.
+    #[command(after_help = "Examples:
+  # Show the deployment that tests get in this directory
+  keyrum project")]
+    Project(Box<ShowProject>),
     /// Run a single node of a cluster in this process
     #[command(after_help = "Examples:
   # Run one node from the data directory .keyrum, which `cluster unpack` or `cluster up` created

@@ -1,14 +1,16 @@
-//! Tests that the files that users write (topology, identities and seeds) load regardless of encoding, byte order mark
-//! and line endings.
+//! Tests that the files that users write (project, topology, identities and seeds) load regardless of encoding, byte
+//! order mark and line endings.
 
 use std::fs;
 
+use keyrum_node::project::ProjectSettings;
 use keyrum_node::topology::Topology;
 use keyrum_operator::identities::IdentitiesFile;
 use keyrum_provision::first_use::FirstUsePolicy;
 use keyrum_provision::{SeedDefaults, SeedFile};
 
 const TOPOLOGY: &str = "# caf\u{e9}\ncredentials = \"any\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";
+const PROJECT: &str = "# caf\u{e9}\nregions = [\"us-east-1\"]\n";
 const IDENTITIES: &str = "# caf\u{e9}\n[[account]]\nid = \"111122223333\"\n";
 const SEEDS: &str = "# caf\u{e9}\nkeys:\n  - id: bc436485-5092-42b8-92a3-0aa8b93536dc\n";
 
@@ -41,7 +43,8 @@ fn user_files_load_in_common_encodings() {
         Ok(_) => Ok(()),
         Err(error) => Err(error.to_string()),
     };
-    for (load, text) in [(topology, TOPOLOGY), (identities, IDENTITIES), (seeds, SEEDS)] {
+    let project: Loader<'_> = &|| ProjectSettings::read(&file).map(|read| assert_eq!(read.deployment.regions, regions));
+    for (load, text) in [(project, PROJECT), (topology, TOPOLOGY), (identities, IDENTITIES), (seeds, SEEDS)] {
         // Plain UTF-8 loads, and so do UTF-8 and UTF-16 with a byte order mark and CRLF line endings.
         let with_bom = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let utf16 = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();

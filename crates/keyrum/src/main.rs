@@ -13,6 +13,7 @@ mod exit_status;
 mod file_encoding_tests;
 mod input_kind;
 mod notices;
+mod project;
 mod selection;
 mod serve;
 mod trace_export;
@@ -159,7 +160,8 @@ fn is_server(command: &CliCommand) -> bool {
 }
 
 /// Creates the async runtimes and the trace exporter, runs the subcommand, and returns its exit code.
-fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
+fn run_command(mut command: CliCommand) -> Result<ExitCode, Failure> {
+    project::apply(&mut command)?;
     if is_server(&command) {
         stdio::start_queues()?;
     }
@@ -220,6 +222,7 @@ async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure
     match command {
         CliCommand::Dev(args) => serve::dev::run(*args, tasks).await,
         CliCommand::Env(args) => commands::env::run(args).await,
+        CliCommand::Project(args) => project::show(*args),
         CliCommand::Status(selector) => commands::status::run(&selector).await,
         CliCommand::Node(args) => serve::node::run(args, tasks).await,
         CliCommand::Endpoint(args) => serve::endpoint::run(args).await,
@@ -228,7 +231,7 @@ async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure
         CliCommand::Log(cli::Log::Verify(args)) => commands::log::verify(args).await,
         CliCommand::Clock(command) => commands::clock::run(command).await,
         CliCommand::Identity(command) => commands::identities::run(command).await,
-        CliCommand::Policy(cli::Policy::Explain(args)) => commands::policy::explain(args).await,
+        CliCommand::Policy(cli::Policy::Explain(args)) => commands::policy::explain(*args, tasks).await,
         CliCommand::DomainKey(cli::DomainKey::Versions(command)) => commands::maintenance::key_versions(command).await,
         CliCommand::DomainKey(cli::DomainKey::Files(command)) => commands::maintenance::key_files(command).await,
         CliCommand::Failover(cli::Failover::Check(args)) => commands::failover::run(*args, tasks).await,

@@ -18,7 +18,7 @@ use crate::{Failure, selection};
 pub(crate) fn warn_about_regions(command: &CliCommand) {
     let (deployment, default_region) = match command {
         CliCommand::Dev(args) => (&args.deployment, args.default_region.as_ref()),
-        CliCommand::Lab(Lab::Explore(args)) => (&args.deployment, None),
+        CliCommand::Lab(Lab::Explore(args)) => (&args.settings.deployment, None),
         CliCommand::Lab(Lab::Sim(args)) => (&args.deployment, None),
         CliCommand::Lab(Lab::Run(args)) => (&args.deployment, None),
         CliCommand::Lab(Lab::Sweep(args)) => (&args.deployment, None),

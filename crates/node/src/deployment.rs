@@ -1,8 +1,8 @@
 //! The *deployment*: the Regions, keys, identities and AWS behavior that a user wants, whatever runs the nodes.
 //!
-//! [`Deployment`] is also the group of flags that every command that starts a cluster accepts. Topology and scenario
-//! files have the same settings, and a flag replaces the setting of its name. A command hands a deployment to another
-//! one as [`flags`](Deployment::flags), or as the [`settings`](Deployment::settings) of a file.
+//! [`Deployment`] is also the group of flags that every command that starts a cluster accepts. Project, topology and
+//! scenario files have the same settings, and a flag replaces the setting of its name. A command hands a deployment to
+//! another one as [`flags`](Deployment::flags), or as the [`settings`](Deployment::settings) of a file.
 
 mod emulation;
 mod seed_source;
@@ -64,6 +64,9 @@ pub struct Deployment {
 }
 
 impl Deployment {
+    /// The keys that a project file has for the fields other than `emulation`.
+    pub(crate) const KEYS: [&str; 5] = ["regions", "seed_files", "seed_parameters", "identities", "account"];
+
     /// Returns how much longer a cluster may take to settle, because a key can pass through several held states.
     pub fn hold_allowance(&self) -> Duration {
         self.emulation.hold_transient() * 4

@@ -9,6 +9,7 @@ pub mod fault_rules;
 pub mod key_stores;
 pub mod parse_errors;
 pub mod ports;
+pub mod project;
 pub mod switch;
 pub mod topology;
 

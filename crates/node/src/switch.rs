@@ -1,9 +1,7 @@
 //! Declares a *switch*: a flag that is on, off, or left to the next source of settings.
 
-use std::ffi::OsString;
-
-use clap::builder::{BoolishValueParser, TypedValueParser};
-use clap::{Arg, Command};
+use clap::Arg;
+use clap::builder::BoolishValueParser;
 
 /// Lets an `Option<bool>` field be declared as `#[arg(long, switch())]`.
 pub trait Switch {
@@ -24,12 +22,4 @@ impl Switch for Arg {
             .default_missing_value("true")
             .overrides_with(id)
     }
-}
-
-/// Returns the value that the arguments of another command give to a switch, such as `--enforce-iam`.
-pub fn last_value(arguments: &[OsString], flag: &str) -> Option<bool> {
-    arguments.iter().rev().find_map(|argument| match argument.to_str()?.strip_prefix(flag)? {
-        "" => Some(true),
-        rest => BoolishValueParser::new().parse_ref(&Command::default(), None, rest.strip_prefix('=')?.as_ref()).ok(),
-    })
 }

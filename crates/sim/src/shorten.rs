@@ -117,6 +117,7 @@ mod tests {
             regions: 1,
             nodes: 3,
             scenario: None,
+            scripted: false,
             swarm: false,
             randomized: Default::default(),
             deployment: Vec::new(),

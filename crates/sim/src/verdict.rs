@@ -37,6 +37,9 @@ pub struct Verdict {
     pub nodes: NodeId,
     /// The name of the scenario file, if the run had one.
     pub scenario: Option<String>,
+    /// Whether the scenario has a script, which decides how long the run lasts.
+    #[serde(default)]
+    pub scripted: bool,
     /// Whether the seed drew the whole scenario.
     #[serde(default)]
     pub swarm: bool,
@@ -120,6 +123,7 @@ impl Verdict {
         let Self { seed, minutes, regions, .. } = self;
         // Name the source of the setup. In a swarm run, the seed alone determines it.
         let mut command = match &self.scenario {
+            Some(file) if self.scripted => format!("keyrum lab sim --seed {seed} {}", shell_quote(file)),
             Some(file) => {
                 let file = shell_quote(file);
                 format!("keyrum lab sim --seed {seed} {file} --minutes {minutes}")

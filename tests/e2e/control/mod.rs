@@ -11,6 +11,7 @@ mod discovery;
 mod gitignore;
 mod http;
 mod overload;
+mod project;
 mod reports;
 #[cfg(target_os = "linux")]
 mod supervisor;

@@ -48,8 +48,6 @@ fn an_answer_states_its_limits() {
         ("sim quorum-loss --verbose", "Description=two-down  => DependencyTimeoutException (not executed)"),
         ("sim quorum-loss --verbose", "Decrypt CiphertextBlob=$blob  => DependencyTimeoutException (not executed)"),
         ("sim quorum-loss --set nodes=5 --verbose", "Description=two-down  => ok"),
-        ("sim quorum-loss --minutes 5", "lasts as long as its script"),
-        ("sweep quorum-loss --vary minutes=1,2 --seeds 1", "minutes has no effect"),
         ("sim quorum-loss --measure --seeds 2 --verbose", "Measured over all seeds"),
     ] {
         let (code, text) = lab(directory.path(), arguments);
@@ -104,6 +102,9 @@ fn the_answer_comes_from_the_run() {
         ("sim fresh-read --set nodes=2", 3, "read on the cut-off leader not reached"),
         ("sim event-faults --minutes 0.1 --faults none", 0, "did not reach the question"),
         ("sim bit-flip --seeds 1", 0, "the damaged node detected it"),
+        ("sim quorum-loss --minutes 1", 2, "lasts as long as its script"),
+        ("sim quorum-loss --set minutes=5", 2, "lasts as long as its script"),
+        ("sweep quorum-loss --vary minutes=1,2 --seeds 1", 2, "lasts as long as its script"),
         ("sim resultless.toml", 2, "this line has no result"),
         ("sim wrong.toml", 2, "did you mean failover_ms"),
         ("sim quorum-loss --metric failover", 2, "did you mean failover_ms"),

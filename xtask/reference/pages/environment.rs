@@ -15,7 +15,7 @@ const PREFIX: &str = "KEYRUM_";
 const SOURCES: [&str; 8] = ["Makefile", "benches", "clients", "crates", "examples", "packages", "tests", "xtask"];
 
 /// Variables that Keyrum does not define. Tests set them to check how `keyrum dev` treats unknown variables.
-const UNDEFINED_VARIABLES: [&str; 4] = ["PROT", "X", "PORT_4566_TCP_ADDR", "SERVICE_HOST"];
+const UNDEFINED_VARIABLES: [&str; 3] = ["SEED_FILES", "PORT_4566_TCP_ADDR", "SERVICE_HOST"];
 
 /// Returns the variables that a text names, without their prefix. Patterns such as `KEYRUM_LAB_*` are skipped.
 fn variables(text: &str) -> impl Iterator<Item = &str> {

@@ -47,6 +47,12 @@ pub async fn find(default_port: u16) -> Result<Option<PathBuf>, AmbiguousCluster
     choose(if confirmed.is_empty() { &suspended } else { &confirmed }, &working_dir, default_port)
 }
 
+/// Returns whether one of this user's ephemeral clusters was started in the working directory, and still runs.
+pub async fn runs_here() -> bool {
+    // No cluster listens on port 0.
+    !matches!(find(0).await, Ok(None))
+}
+
 pub(super) fn is_started_in(run: &RunFile, directory: &Path) -> bool {
     run.started_in.as_deref() == Some(&*directory.to_string_lossy())
 }

@@ -156,16 +156,24 @@ impl ClusterAddresses {
     }
 
     /// Writes the ready file as one line of JSON. The write is atomic, so readers never see a partial file.
-    pub fn write_ready_file(&self, file: &Path, stacks: Vec<serde_json::Value>) -> io::Result<()> {
+    pub fn write_ready_file(
+        &self,
+        file: &Path,
+        stacks: Vec<serde_json::Value>,
+        project: Option<&Path>,
+    ) -> io::Result<()> {
         #[derive(Serialize)]
         struct Ready<'a> {
             #[serde(flatten)]
             addresses: &'a ClusterAddresses,
             #[serde(skip_serializing_if = "Vec::is_empty")]
             stacks: Vec<serde_json::Value>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            project: Option<String>,
         }
 
-        let mut line = serde_json::to_vec(&Ready { addresses: self, stacks })?;
+        let project = project.map(|file| file.display().to_string());
+        let mut line = serde_json::to_vec(&Ready { addresses: self, stacks, project })?;
         line.push(b'\n');
 
         let written = if is_stream(file) {
@@ -379,7 +387,7 @@ mod tests {
             endpoint: "http://127.0.0.1:4599".to_owned(),
             regions: vec![region("us-east-1"), region("eu-west-1")],
         };
-        addresses.write_ready_file(&file, Vec::new()).unwrap();
+        addresses.write_ready_file(&file, Vec::new(), None).unwrap();
         let nodes = r#"{"nodes":[{"id":1,"api":"http://127.0.0.1:1","peer":"127.0.0.1:2","admin":"http://127.0.0.1:3","data":"d","pid":7}]}"#;
         assert_eq!(
             std::fs::read_to_string(&file).unwrap(),

@@ -165,6 +165,8 @@ pub(crate) struct Up {
     #[arg(long)]
     pub(crate) port: Option<u16>,
     #[command(flatten)]
+    pub(crate) project: super::NamedProject,
+    #[command(flatten)]
     pub(crate) deployment: Deployment,
     #[command(flatten)]
     pub(crate) seed_options: SeedOptions,

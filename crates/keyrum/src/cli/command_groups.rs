@@ -5,7 +5,7 @@ use clap::Command;
 
 /// Each heading, and its commands in order. The generator of the reference recognizes a heading by its last word.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Development commands", &["dev", "env", "status", "test", "clock"]),
+    ("Development commands", &["dev", "project", "env", "status", "test", "clock"]),
     ("Fault testing commands", &["fault", "lab", "failover"]),
     ("Access and audit commands", &["identity", "policy", "log"]),
     ("Cluster commands", &["cluster", "node", "endpoint", "health", "domain-key"]),

@@ -18,6 +18,7 @@ use keyrum_types::Region;
 
 use super::headings::{AUDIT, AUTOMATION, CLUSTER, DATA, NETWORK};
 use super::key_stores::KeyStores;
+use super::project::{ProjectChoice, describe_default_regions};
 use super::{Console, DEFAULT_DATA_DIR, UnlockArgs};
 
 /// The ID and summary of each argument that `-h` shows. A summary fits on one line of 80 columns.
@@ -38,8 +39,10 @@ const SHORT_HELP: [(&str, &str); 13] = [
 ];
 
 #[derive(Debug, Args)]
-#[command(mut_arg("role", |role| role.requires("command")), mut_args(adapt_deployment_flag), mut_args(shorten_help))]
+#[command(mut_arg("role", |role| role.requires("command")), mut_args(describe_default_regions), mut_args(shorten_help))]
 pub(crate) struct Dev {
+    #[command(flatten)]
+    pub(crate) choice: ProjectChoice,
     #[command(flatten)]
     pub(crate) deployment: Deployment,
     #[command(flatten)]
@@ -169,20 +172,6 @@ fn read_mode_parser() -> impl TypedValueParser<Value = ReadMode> {
         let mode = ReadMode::ALL.into_iter().find(|mode| mode.name() == name);
         mode.expect("clap accepts only the names of read modes")
     })
-}
-
-/// Adapts a flag of [`Deployment`] to `keyrum dev` and the explorer. They have no file that could supply a missing
-/// setting.
-pub(super) fn adapt_deployment_flag(flag: Arg) -> Arg {
-    match flag.get_id().as_str() {
-        "regions" => flag.help(
-            "Run only these Regions. The first Region receives unsigned requests. Without this flag, a new cluster starts \
-             with us-east-1 and eu-west-1, and any other AWS Region starts on first use",
-        ),
-        "seed_parameters" => flag.requires("seed_files"),
-        "propagation_affects_writes" => flag.requires("propagation_delay"),
-        _ => flag,
-    }
 }
 
 /// Summarizes an argument in `-h`, or hides it there. `--help` keeps its full description.

@@ -2,44 +2,18 @@
 //!
 //! Each variable's name is derived from its flag: `KEYRUM_ALLOW_ORIGIN` sets `--allow-origin`. A new flag therefore
 //! gets a variable automatically. A flag on the command line overrides its own variable and the variables of
-//! conflicting flags.
+//! conflicting flags. The variables of a project's settings also apply to the other commands that read a project file.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, ArgAction, Args, Command};
 use keyrum_terminal::output;
 
-use super::{Cli, CliCommand, Dev, parser};
+use super::{Cli, CliCommand, Dev, ShowProject, parser, variable_names};
 
 const PREFIX: &str = "KEYRUM_";
-
-/// The variables that have the prefix but are not flags, so they cause no warning. They belong to the binary, to the
-/// processes that it starts, or to its tests. An entry that ends in `_` matches every name that starts with it.
-const NON_FLAG_VARIABLES: &[&str] = &[
-    "STRICT",
-    "SESSION_KEY",
-    "LOG",
-    "CORE_FILES",
-    "ENDPOINT",
-    "BIN",
-    "FORMER_BIN",
-    "SKIPS_FILE",
-    "SHARED_READY_FILE",
-    "ALLOWED_SKIPS",
-    "SCREENSHOTS",
-    "PAIRS",
-    "UPDATE_GOLDEN",
-    "LAB_",
-    "POWERLOSS_",
-    "TESTS_",
-    "PAGES_",
-];
-
-/// The prefixes of the variables that Kubernetes injects into every container if the namespace has a Service named
-/// `keyrum`.
-const KUBERNETES_PREFIXES: [&str; 2] = ["SERVICE_", "PORT_"];
 
 /// A command line, extended with the flags that environment variables set.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -47,8 +21,6 @@ struct CommandLine {
     args: Vec<OsString>,
     /// The variables that were applied, as pairs of variable name and flag name.
     applied: Vec<(String, String)>,
-    /// Warnings about variables that match no flag.
-    warnings: Vec<String>,
 }
 
 /// Parses the command line and the environment. If parsing fails, or only help was requested, prints the message and
@@ -60,8 +32,55 @@ pub(crate) fn parse() -> Result<Cli, ExitCode> {
         message.iter().for_each(|message| output::print_stderr(message));
         ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2))
     })?;
-    line.warnings.iter().for_each(|message| output::print_stderr(message));
-    Ok(cli)
+
+    let mistakes = if reads_settings(&cli.command) { mistakes(std::env::vars_os()) } else { Vec::new() };
+    for mistake in &mistakes {
+        output::print_stderr(&format!("keyrum: {mistake}"));
+    }
+    if mistakes.is_empty() { Ok(cli) } else { Err(ExitCode::from(2)) }
+}
+
+/// Returns whether variables can describe the cluster of a command. Other commands, such as a node's, must not fail
+/// because of a variable that they would not read anyway.
+fn reads_settings(command: &CliCommand) -> bool {
+    use CliCommand::{Dev, Failover, Lab, Policy, Project};
+    matches!(command, Dev(_) | Project(_) | Failover(_) | Policy(_) | Lab(super::Lab::Explore(_)))
+}
+
+/// Returns a message for each variable that is misspelled or was removed.
+fn mistakes(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
+    let variables = own_variables(variables);
+    if variables.is_empty() {
+        return Vec::new();
+    }
+    let dev = Dev::augment_args(Command::new("dev"));
+    let flags = dev.get_arguments().filter_map(Arg::get_long);
+    let flag_variables = Vec::from_iter(flags.map(|flag| flag.to_uppercase().replace('-', "_")));
+    variables.iter().filter_map(|(name, _)| variable_names::mistake(name, &flag_variables)).collect()
+}
+
+/// Returns the variables that have the prefix and a value, without the prefix, in order.
+fn own_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<(String, OsString)> {
+    let given = variables.filter(|(_, value)| !value.is_empty());
+    let mut own = Vec::from_iter(
+        given.filter_map(|(name, value)| Some((name.to_str()?.strip_prefix(PREFIX)?.to_owned(), value))),
+    );
+    own.sort();
+    own
+}
+
+/// Returns what the variables say about the project: the file to use, and the settings that override it.
+pub(crate) fn project() -> Result<ShowProject, String> {
+    let line = CommandLine::for_subcommand(["keyrum", "project"].map(OsString::from).to_vec(), std::env::vars_os());
+    match line.parse() {
+        Ok(Cli { command: CliCommand::Project(args), .. }) => Ok(*args),
+        Ok(_) => unreachable!("the parsed command line is `keyrum project`"),
+        Err((error, hint)) => {
+            let error = error.to_string();
+            let cause = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
+            Err(format!("{cause}{}", hint.unwrap_or_default()))
+        }
+    }
 }
 
 /// Returns the arguments that `keyrum dev` without flags would have in the current environment.
@@ -77,22 +96,20 @@ pub(crate) fn dev() -> Result<Dev, clap::Error> {
 impl CommandLine {
     /// Adds the flags that `variables` set to `args`. Commands other than `keyrum dev` are left unchanged.
     fn with_variables(args: Vec<OsString>, variables: impl Iterator<Item = (OsString, OsString)>) -> Self {
-        let mut line = Self { args, ..Self::default() };
-        if line.args.get(1).is_none_or(|subcommand| subcommand != "dev") {
-            return line;
+        if args.get(1).is_some_and(|subcommand| subcommand == "dev") {
+            return Self::for_subcommand(args, variables);
         }
+        Self { args, ..Self::default() }
+    }
 
+    /// Adds the flags that `variables` set to `args`, whose second element is a subcommand.
+    fn for_subcommand(args: Vec<OsString>, variables: impl Iterator<Item = (OsString, OsString)>) -> Self {
         let mut cli = parser::command();
         cli.build();
-        let dev = cli.find_subcommand("dev").expect("`dev` is a subcommand");
+        let dev = cli.find_subcommand(&args[1]).expect("the caller has chosen the subcommand");
 
-        let mut variables: Vec<_> = variables
-            .filter_map(|(name, value)| {
-                let name = name.to_str()?.strip_prefix(PREFIX)?.to_owned();
-                (!value.is_empty()).then_some((name, value))
-            })
-            .collect();
-        variables.sort();
+        let mut line = Self { args, ..Self::default() };
+        let mut variables = own_variables(variables);
         // `keyrum dev -- COMMAND` sets KEYRUM_DATA to its own data directory. A nested cluster that COMMAND starts in
         // the same way must not inherit that directory.
         if line.args.iter().any(|argument| argument == "--") {
@@ -108,18 +125,9 @@ impl CommandLine {
     /// Adds the flag for one variable, unless the command line overrides it. `name` does not include the prefix.
     fn apply_variable(&mut self, dev: &Command, name: &str, value: &OsStr) {
         let flag = name.to_lowercase().replace('_', "-");
-        let is_setting = |arg: &&Arg| !matches!(arg.get_id().as_str(), "help" | "version");
+        let is_setting = |arg: &&Arg| !matches!(arg.get_id().as_str(), "help" | "version" | "json");
         let mut args = dev.get_arguments().filter(is_setting);
         let Some(arg) = args.find(|arg| arg.get_long() == Some(&flag)) else {
-            let matches_name = |entry: &&str| {
-                if entry.ends_with('_') { name.starts_with(*entry) } else { name == *entry }
-            };
-            if !NON_FLAG_VARIABLES.iter().chain(&KUBERNETES_PREFIXES).any(matches_name) {
-                self.warnings.push(format!(
-                    "keyrum: the environment variable {PREFIX}{name} has no effect, because there is no flag \
-                     --{flag}; see `keyrum dev --help` for the flags"
-                ));
-            }
             return;
         };
 
@@ -229,8 +237,8 @@ mod tests {
         let off = ("KEYRUM_EPHEMERAL", "no");
         assert_eq!(dev("keyrum dev", &[data, off]).data().to_str(), Some("x"));
         // Other subcommands ignore the variables.
-        let other = line("keyrum cluster status", &[ports, ("KEYRUM_X", "1")]);
-        assert_eq!((other.args.len(), other.warnings.len()), (3, 0));
+        let other = line("keyrum cluster status", &[ports]);
+        assert_eq!(other.args.len(), 3);
     }
 
     /// Catches a switch that cannot be turned off, or that fails if a package and its user both pass it.
@@ -270,9 +278,27 @@ mod tests {
             let text = format!("{error}{}", message.unwrap_or_default());
             assert!(expected_texts.iter().all(|expected| text.contains(expected)), "{text}");
         }
-        let unknown = line("keyrum dev", &[("KEYRUM_PROT", "1"), ("KEYRUM_LOG", "info")]);
-        assert_eq!(unknown.warnings.len(), 1, "{unknown:?}");
-        assert!(unknown.warnings[0].contains("KEYRUM_PROT has no effect"));
+    }
+
+    /// Catches a misspelled or removed variable that is ignored, and a user's own variable that stops a command.
+    #[test]
+    fn only_a_near_miss_is_a_mistake() {
+        let mistake = |name: &str| mistakes([(format!("{PREFIX}{name}").into(), "1".into())].into_iter()).concat();
+        for (name, intended) in [
+            ("PROT", "PORT"),
+            ("SEED_FILES", "SEED_FILE"),
+            ("ENFORCEIAM", "ENFORCE_IAM"),
+            ("strict", "STRICT"),
+            ("SEED", "SEED_FILE"),
+        ] {
+            assert!(mistake(name).contains(&format!(" {PREFIX}{intended}")), "{name}: {}", mistake(name));
+        }
+        assert!(mistake("OUTAGE_KMS_ONLY").contains("was removed"));
+        for name in
+            "PORT NO_PROJECT LOG BIN PIN URL VERSION OPTIONS EXPLORE_JOB LAB_SEED 0_PORT SERVICE_PORT".split(' ')
+        {
+            assert_eq!(mistake(name), "");
+        }
     }
 
     /// Catches a pod that fails to start because Kubernetes injects variables for a Service named `keyrum`.
@@ -284,6 +310,6 @@ mod tests {
             ("KEYRUM_SERVICE_HOST", "10.0.0.1"),
         ];
         let line = line("keyrum dev", &service_links);
-        assert_eq!((line.args.len(), line.warnings.len()), (2, 0), "{line:?}");
+        assert_eq!(line.args.len(), 2, "{line:?}");
     }
 }

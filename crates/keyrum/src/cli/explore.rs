@@ -10,13 +10,13 @@ use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use keyrum_endpoint::forward::UpstreamUrl;
 use keyrum_explorer::{CRYPTOGRAPHIC, CallPattern, ExploreOptions, Fault};
-use keyrum_node::deployment::Deployment;
-use keyrum_node::switch::{Switch, last_value};
+use keyrum_node::project::ProjectSettings;
+use keyrum_node::switch::Switch;
 
 use super::headings::{CASES, CLUSTER, OUTPUT, RUNS};
 
 #[derive(Debug, Args)]
-#[command(mut_args(super::dev::adapt_deployment_flag))]
+#[command(mut_args(super::project::describe_default_regions))]
 pub(crate) struct LabExplore {
     /// Shell command that prepares KMS once, without faults. Every run of COMMAND starts from the state that it leaves
     #[arg(long, value_name = "SHELL_COMMAND", help_heading = RUNS)]
@@ -89,7 +89,15 @@ pub(crate) struct LabExplore {
     #[arg(long, value_name = "FILE.json", help_heading = OUTPUT)]
     json_file: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) deployment: Deployment,
+    pub(crate) choice: super::ProjectChoice,
+    #[command(flatten)]
+    pub(crate) settings: ProjectSettings,
+    /// The flags that give the cluster the project's settings.
+    #[arg(skip)]
+    pub(crate) cluster_flags: Vec<OsString>,
+    /// The flags that repeat the choice of the project file, and its overrides.
+    #[arg(skip)]
+    pub(crate) replay_flags: Vec<OsString>,
     /// Number of nodes in each Region [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9), help_heading = CLUSTER)]
     nodes: Option<u64>,
@@ -98,7 +106,7 @@ pub(crate) struct LabExplore {
     forward: Option<UpstreamUrl>,
     /// Pass another argument to `keyrum dev`, such as --dev-arg=--election-timeout=300ms. May be repeated
     #[arg(long = "dev-arg", allow_hyphen_values = true, value_name = "ARGUMENT", help_heading = CLUSTER)]
-    dev_args: Vec<OsString>,
+    pub(crate) dev_args: Vec<OsString>,
     /// Stop when standard input closes, so that the exploration ends with its parent process
     #[arg(long, help_heading = RUNS)]
     pub(crate) until_stdin_closes: bool,
@@ -114,8 +122,8 @@ fn fault_parser() -> impl TypedValueParser<Value = Fault> {
 
 impl From<LabExplore> for ExploreOptions {
     fn from(args: LabExplore) -> Self {
-        let mut cluster_flags = args.deployment.flags();
-        cluster_flags.extend(args.nodes.map(|nodes| format!("--nodes={nodes}").into()));
+        let nodes = args.nodes.map(|nodes| OsString::from(format!("--nodes={nodes}")));
+        let deployment = args.settings.deployment;
         Self {
             command: args.command,
             setup: args.setup,
@@ -139,9 +147,11 @@ impl From<LabExplore> for ExploreOptions {
             junit: args.junit,
             json: args.json_file,
             forward: args.forward,
-            cluster_flags,
-            enforce_iam: last_value(&args.dev_args, "--enforce-iam").or(args.deployment.emulation.enforce_iam),
-            account: args.deployment.account,
+            project: args.choice.project,
+            cluster_flags: args.cluster_flags.into_iter().chain(nodes.clone()).collect(),
+            replay_flags: args.replay_flags.into_iter().chain(nodes).collect(),
+            enforce_iam: deployment.emulation.enforce_iam,
+            account: deployment.account,
             dev_args: args.dev_args,
         }
     }

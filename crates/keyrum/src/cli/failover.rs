@@ -12,7 +12,9 @@ pub(crate) enum Failover {
     /// Show which uses of keys stop working if a Region is lost, and how to fix each cause
     ///
     /// Every cryptographic request that works in the lost Region must work in a surviving one, by key ID and by each
-    /// alias. The command checks the given files, or else a running cluster, and changes nothing. The flags that
+    /// alias. The command checks the given files, or else the selected cluster or that of this directory, or else the
+    /// project file, and changes nothing.
+    /// The flags that
     /// select keys, principals and operations may be repeated, and accept the wildcard *.
     ///
     /// The exit status is 0 if every use of a key survives the loss of the Region, 1 if one breaks, 2 for invalid input
@@ -74,6 +76,8 @@ pub(crate) struct FailoverCheck {
     /// Make a role's requests as another role after the failover. May be repeated
     #[arg(long, value_name = "ROLE=STANDBY", value_parser = parse_standby)]
     pub(crate) standby: Vec<(String, String)>,
+    #[command(flatten)]
+    pub(crate) choice: super::ProjectChoice,
     #[command(flatten)]
     pub(crate) deployment: Deployment,
     #[command(flatten)]

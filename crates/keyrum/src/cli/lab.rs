@@ -115,6 +115,8 @@ pub(crate) struct LabRun {
     #[arg(long = "set", value_name = "NAME=VALUE")]
     pub(crate) overrides: Vec<Override>,
     #[command(flatten)]
+    pub(crate) project: super::NamedProject,
+    #[command(flatten)]
     pub(crate) deployment: Deployment,
     /// Seed for the clients' choices and the random faults. It does not fix the timing of requests
     #[arg(long, default_value_t = 1, value_name = "N")]
@@ -206,6 +208,8 @@ pub(crate) struct LabSweep {
     #[arg(long = "set", value_name = "NAME=VALUE")]
     pub(crate) overrides: Vec<Override>,
     #[command(flatten)]
+    pub(crate) project: super::NamedProject,
+    #[command(flatten)]
     pub(crate) deployment: Deployment,
     /// The first seed of each combination
     #[arg(long, default_value_t = 1, value_name = "N")]
@@ -239,6 +243,8 @@ pub(crate) struct LabCompare {
     /// Replace a setting of the scenario, such as nodes=5 or node_round_trip_ms=40. May be repeated
     #[arg(long = "set", requires = "without", value_name = "NAME=VALUE")]
     pub(crate) overrides: Vec<Override>,
+    #[command(flatten)]
+    pub(crate) project: super::NamedProject,
     #[command(flatten)]
     pub(crate) deployment: Deployment,
     /// Seed of both runs
@@ -331,8 +337,10 @@ pub(crate) struct LabSim {
     #[arg(long = "set", value_name = "NAME=VALUE", requires = "scenario")]
     pub(crate) overrides: Vec<Override>,
     #[command(flatten)]
+    pub(crate) project: super::NamedProject,
+    #[command(flatten)]
     pub(crate) deployment: Deployment,
-    /// Duration of the fault phase, in simulated minutes [default: the scenario's value, or 1]
+    /// Duration of the fault phase, in simulated minutes. A script decides its own [default: the scenario's value, or 1]
     #[arg(long, value_parser = parse_minutes, value_name = "M")]
     pub(crate) minutes: Option<f64>,
     /// Number of Regions, 3 by default. With 2 or 3 Regions, the workload includes multi-Region keys

@@ -106,7 +106,7 @@ mod tests {
 
     /// The flags whose paths are only read.
     const INPUT_FLAGS: &str = "accept attestation-root config from host hsm-library hsm-trust-anchor identities init library \
-        passphrase-file power-loss seed-file tls-cert tls-key unlock xks-authority";
+        passphrase-file power-loss project seed-file tls-cert tls-key unlock xks-authority";
     /// The flags that name a directory, in which Keyrum replaces only files of its own.
     const DIRECTORY_FLAGS: &str = "audit data keep shares-dir";
 

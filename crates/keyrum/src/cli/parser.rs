@@ -84,8 +84,9 @@ mod tests {
     use super::*;
 
     /// The commands without `--endpoint`, and why.
-    const WITHOUT_ENDPOINT: [(&str, &str); 10] = [
+    const WITHOUT_ENDPOINT: [(&str, &str); 11] = [
         ("dev", "starts a cluster"),
+        ("project", "reads a file"),
         ("node", "starts a node"),
         ("endpoint", "starts an endpoint"),
         ("cluster up", "starts a cluster"),

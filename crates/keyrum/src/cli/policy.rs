@@ -1,6 +1,7 @@
 //! The arguments of `keyrum policy explain`.
 
 use clap::{Args, Subcommand};
+use keyrum_node::project::ProjectSettings;
 use keyrum_types::Region;
 use serde_json::{Map, Value};
 
@@ -11,8 +12,8 @@ pub(crate) enum Policy {
     /// Show whether a principal may call an operation, and which policy statements or grants decide that
     ///
     /// The command runs the operation's real authorization check against the policies, identities and grants of a
-    /// running cluster, without executing the operation. Parameters that you omit take the values of the smallest valid
-    /// request.
+    /// running cluster, or else of the project file, without executing the operation. Parameters that you omit take the
+    /// values of the smallest valid request.
     #[command(after_help = "Examples:
   # Check whether a user may decrypt with a key, given an encryption context
   keyrum policy explain 111122223333:user/ada Decrypt alias/app --region us-east-1 \\
@@ -20,10 +21,11 @@ pub(crate) enum Policy {
 
   # Fail a script unless a role may encrypt with a key
   keyrum policy explain role/app Encrypt alias/app --region us-east-1 --check")]
-    Explain(Explain),
+    Explain(Box<Explain>),
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("require_waits", |flag| flag.hide(true)))]
 pub(crate) struct Explain {
     /// Caller to check: app, role/app, user/ada, 111122223333:role/app, an ARN, a logical ID, an account ID, or a
     /// service such as sns.amazonaws.com
@@ -53,6 +55,10 @@ pub(crate) struct Explain {
     /// Exit with status 1 if the request is denied or cannot be decided
     #[arg(long)]
     pub(crate) check: bool,
+    #[command(flatten)]
+    pub(crate) choice: super::ProjectChoice,
+    #[command(flatten)]
+    pub(crate) settings: ProjectSettings,
     #[command(flatten)]
     pub(crate) cluster: ClusterSelector,
 }

@@ -21,13 +21,15 @@ use tokio::io::unix::AsyncFd;
 
 use crate::cli::FailoverCheck;
 use crate::exit_status::DistinctFailure;
+use crate::project::{self, Project};
 use crate::serve::dev::with_private_cluster;
 use crate::{Failure, selection};
 
 /// Prints the report. An error has its own exit status, so that a script cannot mistake it for a finding.
-pub(crate) async fn run(args: FailoverCheck, tasks: Tasks) -> Result<ExitCode, Failure> {
-    let report = match check(args, tasks).await {
-        Ok(report) => report,
+pub(crate) async fn run(mut args: FailoverCheck, tasks: Tasks) -> Result<ExitCode, Failure> {
+    let checked = async { Ok::<_, Failure>((apply_project(&mut args).await?, check(args, tasks).await?)) };
+    let (project, report) = match checked.await {
+        Ok(checked) => checked,
         Err(failure) => {
             output::report("", &json!({ "error": failure.to_string() }))?;
             if failure.is::<DistinctFailure>() {
@@ -36,12 +38,27 @@ pub(crate) async fn run(args: FailoverCheck, tasks: Tasks) -> Result<ExitCode, F
             return Err(DistinctFailure::Usage(failure.to_string()).into());
         }
     };
-    output::report(&report.text, &json!(report))?;
+    output::report(&report.text, &project.add_path_to(json!(report)))?;
     Ok(ExitCode::from(match report.result {
         Status::Ok | Status::Deferred | Status::Accepted | Status::Unused => 0,
         Status::Broken => 1,
         Status::Unchecked => 3,
     }))
+}
+
+/// Completes the deployment from the FILE arguments and the project, unless a running cluster is to be checked.
+async fn apply_project(args: &mut FailoverCheck) -> Result<Project, Failure> {
+    args.deployment.seed_files.append(&mut args.files);
+    resolve_standard_input(&mut args.deployment.seed_files)?;
+
+    // A running cluster can be checked with another client context than its own.
+    let describes_deployment = args.deployment.settings().iter().any(|(key, _)| key != "client_context");
+    let flags = args.deployment.clone().into();
+    let Some(project) = project::to_examine(&args.choice, flags, describes_deployment, &args.cluster).await? else {
+        return Ok(Project::default());
+    };
+    args.deployment.clone_from(&project.settings.deployment);
+    Ok(project)
 }
 
 async fn check(mut args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure> {
@@ -62,20 +79,15 @@ async fn check(mut args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure>
         return Err("--standby names a role twice; check one standby at a time, with --to".into());
     }
 
-    args.deployment.seed_files.append(&mut args.files);
-    resolve_standard_input(&mut args.deployment.seed_files)?;
-
     let cluster = &args.cluster;
     if args.deployment == Deployment::default() {
         return Ok(selection::controller(cluster).await?.check_failover(request).await?);
     }
 
     if args.deployment.seed_files.is_empty() {
-        return Err("the flags of a deployment need --seed-file or a FILE; omit them to check a running cluster".into());
-    }
-    if cluster.endpoint.is_some() || cluster.data.is_some() || cluster.config.is_some() {
         return Err(
-            "a file is checked without a running cluster; omit it, or omit --endpoint, --data and --config".into()
+            "the flags of a deployment need --seed-file, a FILE or `seed_files`; omit them to check a running cluster"
+                .into(),
         );
     }
 

@@ -5,18 +5,41 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use keyrum_control::discovery::RunningCluster;
+use keyrum_node::project::ProjectSettings;
+use keyrum_provision::contents::SeedOptions;
+use keyrum_runtime::Tasks;
 use keyrum_server::explain::{Explanation, OneOrMore, Question};
 use keyrum_terminal::output;
 use keyrum_types::{Arn, Region};
 use serde_json::json;
 
-use crate::Failure;
 use crate::cli::Explain;
+use crate::serve::dev::with_private_cluster;
+use crate::{Failure, project, selection};
 
 /// Prints the explanation. With `--check`, fails unless the request is allowed.
-pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
-    let running = crate::selection::running_cluster(&args.cluster).await?;
-    let region = select_region(&args, &running)?;
+pub(crate) async fn explain(args: Explain, tasks: Tasks) -> Result<ExitCode, Failure> {
+    let must_be_allowed = args.check;
+    let has_flags = args.settings != ProjectSettings::default();
+    let project = project::to_examine(&args.choice, args.settings.clone(), has_flags, &args.cluster).await?;
+
+    let explanation = if let Some(project) = &project {
+        let ProjectSettings { deployment, switches } = project.settings.clone();
+        let seed_options = SeedOptions { load_organization: switches.load_organization, ..SeedOptions::default() };
+        with_private_cluster(deployment, seed_options, tasks, async |cluster, _| {
+            ask(&RunningCluster::find(&cluster.directory).await?, args).await
+        })
+        .await??
+    } else {
+        ask(&selection::running_cluster(&args.cluster).await?, args).await?
+    };
+
+    output::report(&describe(&explanation), &project.unwrap_or_default().add_path_to(json!(explanation)))?;
+    Ok(if must_be_allowed && explanation.allowed != Some(true) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+async fn ask(running: &RunningCluster, args: Explain) -> Result<Explanation, Failure> {
+    let region = select_region(&args, running)?;
     let mut conditions: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (key, value) in args.condition {
         conditions.entry(key).or_default().push(value);
@@ -33,9 +56,7 @@ pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
         request: args.request.unwrap_or_default(),
         as_new_primary: false,
     };
-    let explanation = keyrum_control::explain::explain(&running, &region, query).await?;
-    output::report(&describe(&explanation), &json!(explanation))?;
-    Ok(if args.check && explanation.allowed != Some(true) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(keyrum_control::explain::explain(running, &region, query).await?)
 }
 
 /// Returns the Region to check in: `--region`, or else the key ARN's Region, `AWS_REGION`, `AWS_DEFAULT_REGION`, or the
@@ -56,7 +77,7 @@ fn select_region(args: &Explain, running: &RunningCluster) -> Result<Region, Str
     specified
         .or_else(from_environment)
         .or_else(only_region)
-        .ok_or_else(|| format!("choose a Region with --region; the running cluster has {}", running.region_names()))
+        .ok_or_else(|| format!("choose a Region with --region; the cluster has {}", running.region_names()))
 }
 
 /// Formats an explanation as text.

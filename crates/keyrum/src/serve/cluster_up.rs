@@ -69,6 +69,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         networks: args.host.clone(),
     });
     let settings = SupervisorSettings {
+        project: args.project.project.as_deref().map(std::path::absolute).transpose()?,
         ready_file: args.ready_file.clone(),
         operator: discovery::load_operator(&data_dir)?,
         api_faults: host.proxy.api_faults.clone(),

@@ -314,6 +314,7 @@ impl<'a> Assembly<'a> {
         let runs_command = !self.args.command.is_empty();
         let settings = SupervisorSettings {
             ready_file: self.args.ready_file.clone(),
+            project: self.args.choice.project.clone(),
             operator: None,
             api_faults: Some(self.api_faults.clone()),
             runs_command,

@@ -102,6 +102,15 @@ impl NodeSetup {
 
         let (mut topology, topology_text) = Topology::load_with_text(&args.config)?;
         topology.is_supervised = args.supervised;
+        if !args.supervised && !topology.seed_files.is_empty() {
+            return Err(format!(
+                "`keyrum node` cannot load the `seed_files` of {}, because that needs every Region; load them once with \
+                 `keyrum cluster up`, and remove the setting. For several hosts, move the result there with `keyrum \
+                 cluster backup` and `keyrum cluster restore --config`",
+                args.config.display()
+            )
+            .into());
+        }
         let (data_dir, name) = find_node(args, &topology)?;
         let own_address = data_dir.node(&name).map(|record| record.address);
         if let (true, Some(Address::Ip(IpAddr::V4(own_ip)))) = (args.supervised, own_address)
@@ -119,13 +128,6 @@ impl NodeSetup {
             keyrum_node::data::store_changed_protections(data_dir.root(), &topology, &topology_text)?;
             keyrum_node::data::hide_from_git(data_dir.root());
             exposure::warn_about_exposed_files(&data_dir, &topology);
-            if !topology.seed_files.is_empty() {
-                output::print_stderr(
-                    "keyrum: warning: `keyrum node` ignores `seed_files`, because loading them needs every Region, so it \
-                     creates none of their keys or roles; load them once with `keyrum cluster up`, and for several hosts, \
-                     move the result there with `keyrum cluster backup` and `keyrum cluster restore --config`",
-                );
-            }
         }
 
         let unlock_file = args.unlock_args.unlock.as_deref();

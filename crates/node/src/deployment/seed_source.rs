@@ -46,6 +46,16 @@ impl SeedSource {
         source.require_path()
     }
 
+    /// Makes the path relative to `directory`, in which an existing file's name is again always a plain path.
+    pub(crate) fn resolve_from(&mut self, directory: &Path) {
+        let whole = directory.join(self.to_argument());
+        if whole.exists() {
+            *self = whole.into();
+        } else {
+            self.path = directory.join(&self.path);
+        }
+    }
+
     fn require_path(self) -> Result<Self, String> {
         if self.path.is_empty() {
             return Err("the file name is missing; write FILE or STACK@REGION=FILE".to_owned());

@@ -186,6 +186,7 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
         nodes: options.nodes,
         // In a swarm run, the seed draws the whole scenario. There is no file to name, only the choices it made.
         scenario: options.scenario.as_ref().filter(|_| options.swarm.is_none()).map(|(name, _)| name.clone()),
+        scripted: options.scenario.as_ref().is_some_and(|(_, scenario)| scenario.script().is_some()),
         swarm: options.swarm.is_some(),
         randomized: options.swarm.clone().unwrap_or_default(),
         settings: options

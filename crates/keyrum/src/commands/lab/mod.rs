@@ -25,7 +25,7 @@ pub(crate) use sim::run_simulation;
 pub(crate) async fn run_simulations(args: &LabSim) -> Result<ExitCode, Failure> {
     // Validate the arguments here, so that an error is reported once instead of by every child process.
     let options = sim::prepare(args)?;
-    sim::warn_about_script(args, &options);
+    sim::warn_about_script(&options);
     let needs_one_run = args.shorten || args.faults.is_some() || args.trace.is_some() || args.outputs.writes_files();
     if args.is_search() && needs_one_run {
         return Err(

@@ -17,6 +17,7 @@ use keyrum_types::RpcTopic;
 
 use crate::Failure;
 use crate::cli::LabSim;
+use crate::exit_status::DistinctFailure;
 
 /// Validates the arguments and the scenario, and returns the options of the first seed's simulation.
 pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
@@ -42,6 +43,7 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
             let problem = "a disaster needs every safety mechanism; remove it, or --without";
             return Err(format!("{}: {problem}", file.display()).into());
         }
+        check_minutes(args, &scenario)?;
         options.minutes = scenario.minutes();
         options.scenario = Some((file.display().to_string(), scenario));
     }
@@ -61,20 +63,21 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     Ok(options)
 }
 
-/// Prints a script's warnings. Also warns if the arguments change its minutes, because that does not change its length.
-pub(super) fn warn_about_script(args: &LabSim, options: &SimOptions) {
-    let Some((_, scenario)) = options.scenario.as_ref().filter(|(_, scenario)| scenario.script().is_some()) else {
-        return;
-    };
-    outputs::print_warnings(scenario);
+/// Fails if the arguments give minutes to a run that lasts as long as its script. The setting limits random faults.
+fn check_minutes(args: &LabSim, scenario: &Scenario) -> Result<(), DistinctFailure> {
+    let sets_minutes = args.overrides.iter().any(|setting| setting.name == "minutes");
+    if scenario.script().is_some() && (args.minutes.is_some() || sets_minutes && scenario.random.is_none()) {
+        let problem = "this run lasts as long as its script, so omit the minutes; to change its length, edit the script \
+                       that --print-scenario prints";
+        return Err(DistinctFailure::Usage(problem.to_owned()));
+    }
+    Ok(())
+}
 
-    // A replay command repeats the scenario's own minutes.
-    let has_other_minutes = options.minutes.total_cmp(&scenario.minutes()).is_ne();
-    if has_other_minutes || args.overrides.iter().any(|setting| setting.name == "minutes") {
-        output::print_stderr(
-            "keyrum: warning: this run lasts as long as its script, whatever the minutes; to change that, edit the \
-             script that --print-scenario prints",
-        );
+/// Prints a script's warnings.
+pub(super) fn warn_about_script(options: &SimOptions) {
+    if let Some((_, scenario)) = options.scenario.as_ref().filter(|(_, scenario)| scenario.script().is_some()) {
+        outputs::print_warnings(scenario);
     }
 }
 
@@ -97,7 +100,7 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
     Outputs::from(&args.outputs).check()?;
     let args = &super::fallback::choose_run(args)?;
     let mut options = prepare(args)?;
-    warn_about_script(args, &options);
+    warn_about_script(&options);
     options.trace = match args.trace.as_deref() {
         None => None,
         Some(file) => Some(open_trace(file)?),

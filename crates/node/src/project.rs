@@ -1,0 +1,217 @@
+//! Parses a *project file*, `keyrum.toml`, which describes a project's deployment once for every command and package.
+//!
+//! Commands find the file without being told, so it is only data: none of its keys runs code, opens a port or chooses a
+//! place to write. Keep that true of every setting that is added to [`Deployment`].
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use clap::Args;
+use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
+use keyrum_types::{similar_names, text};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use crate::deployment::{DEPLOYMENT, Deployment, EMULATION, Emulation, flag, require_file};
+use crate::parse_errors::{locate, redact_string_value, simplify_message, split_table};
+use crate::switch::Switch;
+use crate::topology::line_of;
+
+/// The byte offset and the description of a mistake in the file.
+type Problem = (usize, String);
+
+/// The settings of a project file, or the flags or variables that override them.
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+pub struct ProjectSettings {
+    /// The settings that topology and scenario files have too.
+    #[command(flatten)]
+    pub deployment: Deployment,
+    /// The others.
+    #[command(flatten)]
+    pub switches: ProjectSwitches,
+}
+
+/// The switches of `keyrum dev` that a project file can set.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Args, Deserialize)]
+pub struct ProjectSwitches {
+    /// Make code fail if it does not wait for a new replica, a move of the primary Region or an on-demand rotation
+    /// [default: true]
+    #[arg(long, switch(), help_heading = EMULATION)]
+    pub require_waits: Option<bool>,
+    /// Load the organization of the Terraform states in --seed-file, and enforce its policies [default: true]
+    #[arg(long, switch(), help_heading = DEPLOYMENT)]
+    pub load_organization: Option<bool>,
+}
+
+impl ProjectSwitches {
+    const KEYS: [&str; 2] = ["require_waits", "load_organization"];
+
+    /// Returns the key and value of each switch that is given.
+    pub fn given(self) -> impl Iterator<Item = (&'static str, bool)> {
+        let Self { require_waits, load_organization } = self;
+        let switches = Self::KEYS.into_iter().zip([require_waits, load_organization]);
+        switches.filter_map(|(key, is_on)| Some((key, is_on?)))
+    }
+}
+
+impl From<Deployment> for ProjectSettings {
+    fn from(deployment: Deployment) -> Self {
+        Self { deployment, switches: ProjectSwitches::default() }
+    }
+}
+
+impl ProjectSettings {
+    /// Reads and checks a project file. The paths in the result begin with the file's directory.
+    pub fn read(file: &Path) -> Result<Self, String> {
+        let name = file.display();
+        let bytes = input_file::read(file, SMALL_FILE_BYTES_MAX).map_err(|cause| {
+            format!("cannot read the project file {name}: {cause}; name another with --project, or pass --no-project")
+        })?;
+        let text = text::decode(&bytes)
+            .and_then(text::normalize_line_ends)
+            .map_err(|error| format!("{name}, line {}: {}", error.line, error.problem))?;
+
+        Self::parse(&text, file.parent().unwrap_or(file)).map_err(|(offset, problem)| {
+            let line = line_of(&text, offset);
+            format!("{name}, line {line}: {}", simplify_message(&redact_string_value(&problem), &text, line))
+        })
+    }
+
+    fn parse(text: &str, directory: &Path) -> Result<Self, Problem> {
+        let original = DeTable::parse(text).map_err(|error| locate(&error))?.into_inner();
+        reject_unknown_keys(&original)?;
+
+        let mut table = original.clone();
+        let emulation = Emulation::take_checked_from(&mut table, directory)?;
+        let switches = deserialize(split_table(&mut table, &ProjectSwitches::KEYS))?;
+        let mut deployment = Deployment { emulation, ..deserialize(table)? };
+
+        let at = |key, index, problem| (offset_of(&original, key, index), problem);
+        for (index, source) in deployment.seed_files.iter_mut().enumerate() {
+            source.resolve_from(directory);
+            require_file("seed_files", &source.path).map_err(|problem| at("seed_files", index, problem))?;
+        }
+        if let Some(file) = &mut deployment.identities {
+            *file = directory.join(&file);
+            require_file("identities", file).map_err(|problem| at("identities", 0, problem))?;
+        }
+        for (index, region) in deployment.regions.iter().enumerate() {
+            if deployment.regions[..index].contains(region) {
+                return Err(at("regions", index, format!("the Region {region} is listed twice")));
+            }
+        }
+        if deployment.seed_files.is_empty() && !deployment.seed_parameters.is_empty() {
+            return Err(at("seed_parameters", 0, "`seed_parameters` needs a template in `seed_files`".to_owned()));
+        }
+        Ok(Self { deployment, switches })
+    }
+
+    /// Returns these settings, with those of `other` in the place of any that is not given. Lists are not merged.
+    #[must_use]
+    pub fn or(self, other: Self) -> Self {
+        let switches = ProjectSwitches {
+            require_waits: self.switches.require_waits.or(other.switches.require_waits),
+            load_organization: self.switches.load_organization.or(other.switches.load_organization),
+        };
+        Self { deployment: self.deployment.or(other.deployment), switches }
+    }
+
+    /// Returns the key and value of each setting that is given.
+    pub fn entries(&self) -> Vec<(String, Value)> {
+        let mut entries = self.deployment.settings();
+        entries.extend(self.switches.given().map(|(key, is_on)| (key.to_owned(), json!(is_on))));
+        entries
+    }
+
+    /// Returns the flags of `keyrum dev` for the settings that are given, each as one `--NAME=VALUE`.
+    pub fn flags(&self) -> Vec<OsString> {
+        let mut flags = self.deployment.flags();
+        flags.extend(self.switches.given().map(|(key, is_on)| flag(key, is_on.to_string())));
+        flags
+    }
+}
+
+fn deserialize<'i, T: Deserialize<'i>>(table: DeTable<'i>) -> Result<T, Problem> {
+    T::deserialize(toml::Deserializer::from(Spanned::new(0..0, table))).map_err(|error| locate(&error))
+}
+
+fn reject_unknown_keys(table: &DeTable<'_>) -> Result<(), Problem> {
+    let emulation = Emulation::keys();
+    let mut known = Vec::from(Deployment::KEYS);
+    known.extend(emulation.iter().map(String::as_str));
+    known.extend(ProjectSwitches::KEYS);
+
+    let unknown = table.keys().filter(|key| !known.contains(&&**key.get_ref()));
+    let Some(key) = unknown.min_by_key(|key| key.span().start) else {
+        return Ok(());
+    };
+    let advice = match &similar_names(key.get_ref(), known.iter().copied())[..] {
+        [] => format!("its keys are {}, and other settings are flags of the command", known.join(", ")),
+        similar => format!("did you mean `{}`?", similar.join("` or `")),
+    };
+    Err((key.span().start, format!("a project file has no key `{}`; {advice}", key.get_ref())))
+}
+
+/// Returns the position of a key's value, or of one item if the value is a list.
+fn offset_of(table: &DeTable<'_>, key: &str, index: usize) -> usize {
+    let value = table.get(key).and_then(|value| match value.get_ref() {
+        DeValue::Array(items) => items.get(index),
+        _ => Some(value),
+    });
+    value.map_or(0, |value| value.span().start)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> (tempfile::TempDir, Result<ProjectSettings, String>) {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, text) in [("keyrum.toml", text), ("a.yaml", ""), ("env=test.yaml", "")] {
+            std::fs::write(directory.path().join(name), text).unwrap();
+        }
+        let settings = ProjectSettings::read(&directory.path().join("keyrum.toml"));
+        (directory, settings)
+    }
+
+    /// Catches a path that is resolved from the working directory, or that loses its stack or Region.
+    #[test]
+    fn paths_are_relative_to_the_file() {
+        let (directory, settings) = read(
+            "seed_files = ['app@eu-west-1=a.yaml', 'env=test.yaml']\nidentities = 'a.yaml'\nattestation_root = 'a.yaml'",
+        );
+        let flags = settings.unwrap().flags().join(" ".as_ref());
+        assert_eq!(
+            flags.to_str().unwrap().replace(directory.path().to_str().unwrap(), "DIR"),
+            "--seed-file=app@eu-west-1=DIR/a.yaml --seed-file=DIR/env=test.yaml --identities=DIR/a.yaml \
+             --attestation-root=DIR/a.yaml"
+        );
+    }
+
+    /// Catches a mistake that is accepted or has the wrong line, and a key that could run code, listen or write.
+    #[test]
+    fn a_mistake_has_its_line() {
+        for (text, expected) in [
+            ("seed_file = ['a.yaml']", "line 2: a project file has no key `seed_file`; did you mean `seed_files`?"),
+            ("seed_files = [\n'a.yaml',\n'b.yaml']", "line 4: cannot read the `seed_files` file"),
+            ("seed_files = 'a.yaml'", "line 2: invalid type: text, expected a list"),
+            ("identities = 'b.toml'", "line 2: cannot read the `identities` file"),
+            ("attestation_root = 'b.pem'", "line 2: cannot read the `attestation_root` file"),
+            ("regions = ['us-east-1',\n'us-east-1']", "line 3: the Region us-east-1 is listed twice"),
+            ("account = 111122223333", "expected a quoted string"),
+            ("hold_transient = '6m'", "line 2: the duration 6m is too long"),
+            ("require_waits = 'no'", "line 2: invalid type: text, expected a boolean"),
+            ("request_quota_factor = 2", "line 2: `request_quota_factor` requires"),
+            ("seed_parameters = ['A=b']", "line 2: `seed_parameters` needs"),
+        ] {
+            let error = read(&format!("# A comment\n{text}")).1.unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+        for key in ["init", "hsm_library", "port", "bind", "forward", "allow_origin", "data", "audit"] {
+            let error = read(&format!("{key} = 'x'")).1.unwrap_err();
+            assert!(error.contains(&format!("line 1: a project file has no key `{key}`")), "{error}");
+        }
+    }
+}
