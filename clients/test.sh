@@ -79,7 +79,7 @@ lint_python() {
     cd "$tools/python"
     PATH=$PWD/.venv/bin:$PATH
     for linted in . "$packages" "$xtask/model_drift.py" "$xtask/managed_policies.py" "$tests/other_services.py" \
-      "$tests/released" "$tests/plans" "$benches/explore_pytest.py" "$examples/secret-failover" \
+      "$tests/released" "$tests/plans" "$benches"/*.py "$examples/secret-failover" \
       "$xtask/site"; do
       ruff format --config pyproject.toml --check --quiet "$linted"
       ruff check --config pyproject.toml --quiet "$linted"
@@ -87,7 +87,7 @@ lint_python() {
     mypy
     mypy "$packages"/*.py "$packages/rehearsal" \
       "$xtask/managed_policies.py" "$tests/released/clients.py" "$tests/plans/record.py" \
-      "$benches/explore_pytest.py" "$examples/secret-failover"
+      "$benches"/*.py "$examples/secret-failover"
     # One run cannot check two modules named `record`.
     mypy "$xtask/site" "$tests/released/record.py" "$tests/released/reference.py"
   )

@@ -2,14 +2,14 @@
 //!
 //! **Question.** How long does it take a test to get a clean cluster, and how much time does `lab explore` add to each
 //! run of a command? How much faster is an exploration with four jobs? How much CPU time does forking save in
-//! `pytest --keyrum-explore`?
+//! `pytest --keyrum-explore`? What does one more pytest test cost, beside moto's `mock_aws`?
 //!
 //! **Estimate.** A reset or a restore commits one entry in each Region (1 ms). Each node reopens its listeners
 //! (0.5 ms), and writes its history and a snapshot without syncing (1 ms, plus 5 ms for 10,000 keys). The explorer adds
 //! one restore and two process starts. The command of the `--jobs` row mostly waits, and has 36 cases: 38 runs in
 //! sequence with one job, and 11 with four, which is 0.29. A pytest test with 15 cases starts Python 18 times without
 //! forking, and 4 times with it. If importing pytest and boto3 is two thirds of a run, that is (4 × 2 + 19) / (18 × 3),
-//! or 0.5.
+//! or 0.5. One more test costs a boto3 client (13 ms), three calls and a reset, while moto reloads boto3's models (70 ms).
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::client::{self, Connection};
 use crate::cluster::{Cluster, FIXTURE};
 use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
-use crate::row::{Row, Unit};
+use crate::row::{Row, Target, Unit};
 use crate::turns::median;
 use crate::{Failure, RunSettings};
 
@@ -35,6 +35,18 @@ const KEYS: usize = 100;
 const SEEDED_KEYS: usize = 10_000;
 
 const THREE_NODES: &str = "2 x 3 nodes in one process, ephemeral";
+
+/// The targets for one more pytest test: its speed beside moto, and the CPU time that a large seed file may add.
+const TIMES_AS_FAST_AS_MOTO: f64 = 4.0;
+const SEED_COST_MS_MAX: f64 = 25.0;
+
+const LACKS_MODULES: &str = "python3 lacks pytest, boto3 or moto";
+
+/// A template with one role, whose session key every reset must replace.
+const ROLE_TEMPLATE: &str = r#"{"Resources": {"App": {"Type": "AWS::IAM::Role", "Properties": {"AssumeRolePolicyDocument": {
+  "Version": "2012-10-17",
+  "Statement": [{"Effect": "Allow", "Principal": {"Service": "lambda.amazonaws.com"}, "Action": "sts:AssumeRole"}]
+}}}}}"#;
 
 /// The imports of the explored pytest test, for a fast and a slow start of Python.
 const PYTEST_IMPORTS: [(&str, &str); 3] = [
@@ -94,7 +106,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     for (setup, modules) in PYTEST_IMPORTS {
         compare_forking(settings, report, setup, modules)?;
     }
-    Ok(())
+    compare_one_more_test(settings, report)
 }
 
 /// Compares the CPU time of `pytest --keyrum-explore` with that of the same exploration under `--no-fork`. The test
@@ -106,28 +118,59 @@ fn compare_forking(
     modules: &str,
 ) -> Result<(), Failure> {
     const LABEL: &str = "`pytest --keyrum-explore`: CPU time";
-    let imports = Command::new("python3").args(["-c", &format!("import pytest, {modules}")]).output();
-    if !imports.is_ok_and(|output| output.status.success()) {
-        report.skipped(LABEL, "python3 lacks pytest, boto3 or moto");
+    let Some(result) = run_script(settings, "explore_pytest.py", modules)? else {
+        report.skipped(LABEL, LACKS_MODULES);
         return Ok(());
-    }
+    };
 
-    let mut script = Command::new("python3");
-    script.arg(repository().join("benches/explore_pytest.py")).arg(modules);
-    script.env("KEYRUM_BIN", std::path::absolute(&settings.keyrum)?);
-    let output = script.stdin(Stdio::null()).output()?;
-    if !output.status.success() {
-        return Err(String::from_utf8_lossy_owned(output.stderr).into());
-    }
-
-    let result: Value = serde_json::from_slice(&output.stdout)?;
-    let number = |name: &str| result[name].as_f64().ok_or(format!("explore_pytest.py printed no {name:?}"));
+    let number = |name| number_in(&result, name);
     let row = Row::new(LABEL, setup, number("forked")?, Unit::Seconds).against("new processes", number("new")?);
     report.row(row.with("cases", number("cases")?, Unit::Count));
     Ok(())
 }
 
-/// Compares a reset of a cluster that has `SEEDED_KEYS` seeded keys with a restore of the same cluster.
+/// Compares the CPU time of one more pytest test with that under moto's `mock_aws`, and with that under a large seed
+/// file.
+fn compare_one_more_test(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
+    const LABEL: &str = "One more pytest test: CPU time";
+    let Some(result) = run_script(settings, "one_more_test.py", "boto3, moto")? else {
+        report.skipped(LABEL, LACKS_MODULES);
+        return Ok(());
+    };
+
+    let plain_ms = number_in(&result, "keyrum")?;
+    let row = Row::new(LABEL, "A new boto3 client and three calls", plain_ms, Unit::Milliseconds);
+    let row = row.against("moto's `mock_aws`", number_in(&result, "moto")?);
+    report.row(row.with_target(Target::MaximumRatio(1.0 / TIMES_AS_FAST_AS_MOTO)));
+
+    let row = Row::new(LABEL, "500 seeded keys and roles", number_in(&result, "seeded")?, Unit::Milliseconds);
+    report.row(row.against("no seed file", plain_ms).with_target(Target::Limit(plain_ms + SEED_COST_MS_MAX)));
+    Ok(())
+}
+
+/// Runs a script in `benches`, and returns the JSON that it prints. Returns `None` if Python lacks pytest or one of
+/// `modules`, which are also the script's argument.
+fn run_script(settings: &RunSettings, name: &str, modules: &str) -> Result<Option<Value>, Failure> {
+    let imports = Command::new("python3").args(["-c", &format!("import pytest, {modules}")]).output();
+    if !imports.is_ok_and(|output| output.status.success()) {
+        return Ok(None);
+    }
+
+    let mut script = Command::new("python3");
+    script.arg(repository().join("benches").join(name)).arg(modules);
+    script.env("KEYRUM_BIN", std::path::absolute(&settings.keyrum)?);
+    let output = script.stdin(Stdio::null()).output()?;
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy_owned(output.stderr).into());
+    }
+    Ok(Some(serde_json::from_slice(&output.stdout)?))
+}
+
+fn number_in(result: &Value, name: &str) -> Result<f64, Failure> {
+    Ok(result[name].as_f64().ok_or_else(|| format!("the script printed no {name:?}"))?)
+}
+
+/// Compares a reset of a cluster that has `SEEDED_KEYS` seeded keys and a role with a restore of the same cluster.
 async fn time_seeded_reset(settings: &RunSettings, report: &mut Report, dir: &Path) -> Result<(), Failure> {
     let mut seed = "keys:\n".to_owned();
     for number in 0..SEEDED_KEYS {
@@ -135,8 +178,10 @@ async fn time_seeded_reset(settings: &RunSettings, report: &mut Report, dir: &Pa
     }
     let file = dir.join("seed.yaml");
     std::fs::write(&file, seed)?;
+    let template = dir.join("role.json");
+    std::fs::write(&template, ROLE_TEMPLATE)?;
     let mut command = dev_command(settings, "3");
-    command.arg("--seed-file").arg(file);
+    command.arg("--seed-file").arg(file).arg("--seed-file").arg(template);
     let cluster = Cluster::start(command, dir).await?;
     let (reset_ms, restore_ms) = time_reset_and_restore(&cluster).await?;
     cluster.stop().await?;
@@ -190,7 +235,7 @@ async fn time_reset_and_restore(cluster: &Cluster) -> Result<(f64, f64), Failure
 fn explore(settings: &RunSettings, flags: &[&str], program: &str, field: &str) -> Result<f64, Failure> {
     let file = settings.data_dir.join("fixture").join("explore.json");
     let mut command = Command::new(&settings.keyrum);
-    command.args(["lab", "explore", "--fault=throttle,error-before,reset", "--json"]).arg(&file).args(flags);
+    command.args(["lab", "explore", "--fault=throttle,error-before,reset", "--json-file"]).arg(&file).args(flags);
     command.args(["--", "bash", "-c", program]).stdin(Stdio::null()).output()?;
     let result: Value = serde_json::from_slice(&std::fs::read(file)?)?;
     let number = result[field].as_f64().filter(|_| result["baseline"] == "passed");

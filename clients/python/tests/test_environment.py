@@ -132,7 +132,7 @@ def test_default_sessions_share_only_their_models(monkeypatch: pytest.MonkeyPatc
 
     def model_and_session() -> tuple[object, object]:
         with isolated_default_session():
-            client = boto3.client("kms", "us-east-1", aws_access_key_id="test", aws_secret_access_key="test")
+            client = boto3.client("kms", "us-east-1")
             return client.meta.service_model.metadata, boto3.DEFAULT_SESSION
 
     monkeypatch.setattr(boto3, "DEFAULT_SESSION", None)

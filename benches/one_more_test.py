@@ -1,0 +1,118 @@
+"""Measure the CPU time of one more pytest test under Keyrum and under moto's `mock_aws`, and print it as JSON.
+
+The part `fixture` of the benchmarks runs this script with the binary in KEYRUM_BIN. It needs Linux, pytest, boto3 and
+moto, and uses the Python package of this checkout. Each figure is the difference between a long suite and a short one,
+summed over pytest and its cluster, in milliseconds per test.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import resource
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+PACKAGE = Path(__file__).resolve().parents[1] / "clients" / "python" / "keyrum"
+
+# How often each suite is measured. The suites take turns.
+TURNS = 3
+
+# The number of tests in the short suite and in the long one.
+SHORT, LONG = 5, 105
+
+# How many keys, and how many roles, the seed file has.
+SEEDED = 500
+
+SUITE = """
+import os
+import boto3, pytest
+{fixture}
+
+@pytest.mark.parametrize("number", range(int(os.environ["TESTS"])))
+def test_round_trip(number, aws):
+    kms = boto3.client("kms", "us-east-1")
+    key = kms.create_key()["KeyMetadata"]["KeyId"]
+    ciphertext = kms.encrypt(KeyId=key, Plaintext=b"card 4111")["CiphertextBlob"]
+    assert kms.decrypt(CiphertextBlob=ciphertext)["Plaintext"] == b"card 4111"
+"""
+
+KEYRUM_FIXTURE = """
+@pytest.fixture
+def aws(keyrum_cluster):
+    pass
+"""
+
+MOTO_FIXTURE = """
+import moto
+
+@pytest.fixture
+def aws():
+    with moto.mock_aws():
+        yield
+"""
+
+WITH_KEYRUM = ["-p", "keyrum.pytest_plugin", "test_keyrum.py"]
+
+# The arguments of pytest for each figure.
+ARGUMENTS = {
+    "moto": ["test_moto.py"],
+    "keyrum": WITH_KEYRUM,
+    "seeded": [*WITH_KEYRUM, "-o", "keyrum_seed_files=stack.json"],
+}
+
+
+def template() -> str:
+    """Return a CloudFormation template with `SEEDED` keys and roles."""
+    statement = {"Effect": "Allow", "Principal": {"Service": "lambda.amazonaws.com"}, "Action": "sts:AssumeRole"}
+    trust = {"Version": "2012-10-17", "Statement": [statement]}
+    resources: dict[str, object] = {}
+    for number in range(SEEDED):
+        resources[f"Key{number}"] = {"Type": "AWS::KMS::Key", "Properties": {}}
+        resources[f"Role{number}"] = {"Type": "AWS::IAM::Role", "Properties": {"AssumeRolePolicyDocument": trust}}
+    return json.dumps({"Resources": resources})
+
+
+def suite_cpu_ms(directory: Path, arguments: list[str], tests: int) -> float:
+    """Run a suite, and return the CPU time of pytest and of the cluster, for which pytest waits."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+    # Every start would otherwise compile the package again.
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)
+    environment |= {"TESTS": str(tests), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [sys.executable, "-m", "pytest", "-q", *arguments]
+
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    result = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+    if result.returncode:
+        sys.exit(f"the suite did not pass:\n{result.stdout}{result.stderr}")
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return (after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime) * 1000
+
+
+def main() -> None:
+    """Print the median CPU milliseconds of one more test in each suite."""
+    costs: dict[str, list[float]] = {name: [] for name in ARGUMENTS}
+    with tempfile.TemporaryDirectory() as temporary:
+        directory = Path(temporary)
+        (directory / "pytest.ini").touch()
+        (directory / "stack.json").write_text(template())
+        (directory / "test_keyrum.py").write_text(SUITE.format(fixture=KEYRUM_FIXTURE))
+        (directory / "test_moto.py").write_text(SUITE.format(fixture=MOTO_FIXTURE))
+        # The copy keeps Python's bytecode out of the checkout. The first run writes it.
+        shutil.copytree(PACKAGE, directory / "keyrum")
+        suite_cpu_ms(directory, WITH_KEYRUM, 1)
+
+        for _ in range(TURNS):
+            for name, arguments in ARGUMENTS.items():
+                short, long = (suite_cpu_ms(directory, arguments, tests) for tests in (SHORT, LONG))
+                costs[name].append((long - short) / (LONG - SHORT))
+
+    print(json.dumps({name: statistics.median(turns) for name, turns in costs.items()}))
+
+
+if __name__ == "__main__":
+    main()
