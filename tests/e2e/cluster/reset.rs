@@ -2,9 +2,11 @@
 
 use std::process::Command;
 
+use aws_sdk_kms::config::Credentials;
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::sdk::{self, FIRST_REGION};
 use keyrum_tests::{Dev, keyrum, wait};
+use serde_json::{Value, json};
 
 use super::key_files::Terminal;
 
@@ -85,6 +87,46 @@ async fn a_reset_without_a_restart_reaches_the_disks() {
     let listed = wait::until("a leader", wait::LONG, async || kms.list_keys().send().await.ok()).await;
     assert_eq!(listed.keys(), []);
     assert!(!run(&dev, &["log", "show", "--region", FIRST_REGION]).contains(&key));
+}
+
+/// Catches a seeded role that turns every reset into a restart, and a session that outlives such a reset in any Region.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_with_a_seeded_role_ends_sessions_without_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("stack.json");
+    let trust =
+        json!({ "Effect": "Allow", "Principal": { "Service": "lambda.amazonaws.com" }, "Action": "sts:AssumeRole" });
+    let role =
+        json!({ "RoleName": "app", "AssumeRolePolicyDocument": { "Version": "2012-10-17", "Statement": [trust] } });
+    let template = json!({ "Resources": { "App": { "Type": "AWS::IAM::Role", "Properties": role } } });
+    std::fs::write(&file, template.to_string()).unwrap();
+    let dev = Dev::start(&["--ephemeral", "--nodes", "1", "--seed-file", file.to_str().unwrap()]).await;
+    let endpoint = &dev.ready.endpoint;
+    let last_start = || std::fs::read(dev.ready.data().join(FIRST_REGION).join("node-1.start")).unwrap();
+
+    let error_in = async |region: &str, session: &Credentials| {
+        let request = RawRequest::kms("ListKeys", "{}").signed_with(session, (endpoint, region, "kms"));
+        request.send(endpoint).await.unwrap().json()["__type"].take()
+    };
+    // The second session's key has the same version as the key that replaces it.
+    let mut rewinds = 0;
+    wait::until_true("two resets without a restart", wait::LONG, async || {
+        let created: Value =
+            serde_json::from_str(&run(&dev, &["identity", "create-session", "app", "--json"])).unwrap();
+        let [id, secret, token] =
+            ["AccessKeyId", "SecretAccessKey", "SessionToken"].map(|name| created[name].as_str().unwrap());
+        let session = Credentials::new(id, secret, Some(token.to_owned()), None, "test");
+        assert_eq!(error_in("eu-west-1", &session).await, "AccessDeniedException");
+
+        let before = last_start();
+        assert_eq!(RawRequest::keyrum_route("POST", "reset").send(endpoint).await.unwrap().status, 200);
+        for region in ["eu-west-1", FIRST_REGION] {
+            assert_eq!(error_in(region, &session).await, "UnrecognizedClientException", "{region}");
+        }
+        rewinds += usize::from(last_start() == before);
+        rewinds == 2
+    })
+    .await;
 }
 
 /// Catches errors in the output of a healthy cluster, whose reset overtakes a message between Regions.

@@ -183,6 +183,10 @@ impl Supervisor {
         if self.host.rewind(&points, &replace_key_stores).await.is_none() {
             return false;
         }
+        let first_region = self.data_dir().record().regions[0].name.clone();
+        if handle.is_none() && !super::rewind::end_sessions(&self.host.local_services(), &first_region).await {
+            return false;
+        }
 
         self.host.end_propagation_delay().await;
         self.forget_calls_and_faults().await;

@@ -222,7 +222,8 @@ impl IdentityManager {
             match self.propose_change(change).await {
                 Ok(_) => {
                     retry.end_turn();
-                    changed.push(IdentityName::SessionKey(1));
+                    // The session key may be new too. Without one, this request has just created the first.
+                    changed.push(IdentityName::SessionKey(state.newest_session_key().map_or(1, |key| key.version)));
                     // The write is committed, so it succeeds even if another Region is unreachable.
                     let _ = self.wait_for_identity_replication(&changed, deadline).await;
                     return Ok(result);
