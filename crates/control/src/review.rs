@@ -50,10 +50,11 @@ pub(crate) async fn review(cluster: &LocalCluster, request: ReviewRequest) -> Re
 
 /// Returns whether the counts alone show no effect.
 fn may_be_idle(entry: &LedgerEntry) -> bool {
-    let has_affected_requests = entry.at_endpoint.as_ref().is_some_and(|count| count.affected > 0);
+    // A request that a fault's share has spared counts too, because a correct test must not fail by chance.
+    let has_matched_requests = entry.at_endpoint.as_ref().is_some_and(|count| count.matched > 0);
     // Every Region is sent the identities, so held messages do not show that an unlisted Region is the intended one.
     let has_other_effects = entry.has_other_effects && !entry.is_region_unlisted;
-    !(entry.is_uncertain || has_affected_requests || has_other_effects || entry.is_region_called)
+    !(entry.is_uncertain || has_matched_requests || has_other_effects || entry.is_region_called)
 }
 
 /// Returns the likely reason why a fault has counted no effect, or `None` if it has served its purpose anyway.
@@ -83,11 +84,8 @@ async fn idle_reason(
     }))
 }
 
-/// Returns why an `answer` fault has affected none of the requests during it, of which `calls` are those for KMS.
+/// Returns why an `answer` fault has matched none of the requests during it, of which `calls` are those for KMS.
 fn unmatched_reason(entry: &LedgerEntry, count: &ApiFaultCount, calls: &[&LoggedCall]) -> String {
-    if count.matched > 0 {
-        return format!("its share selected no request, of {} that matched", count.matched);
-    }
     if count.calls.is_empty() {
         return "no KMS call, and no other matching request, arrived while it was active".to_owned();
     }

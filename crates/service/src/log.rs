@@ -298,6 +298,9 @@ impl LogClient {
             });
             applied = resealed.await?;
         }
+        if let Ok(events) = &applied.outcome {
+            self.faults.count_hidden_write(events);
+        }
 
         if let Err(Refusal::OutcomeUnknown) = applied.outcome {
             return Err(ServiceError::OutcomeUnknown);

@@ -98,6 +98,31 @@ async fn faults_that_test_nothing_are_named() {
     assert_lines(&review(&cluster).await, &["without --forward", "AWS rejects its requests"]);
 }
 
+/// Catches a lag that hid no write and has no notice or is blamed for an error, and a notice for a lag that hid one or
+/// for a fault whose share has spared every matching request.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lag_needs_a_write_and_a_share_needs_a_match() {
+    let cluster = ControlledCluster::start(RunMode::DevWithFirstUse).await;
+    let missing = json!({ "KeyId": "alias/misspelled" });
+    let key = cluster.call_until_ok("CreateKey", &json!({})).await["KeyMetadata"]["KeyId"].clone();
+
+    cluster.run("fault lag").await;
+    cluster.call_until_ok("Encrypt", &json!({ "KeyId": key, "Plaintext": "YQ==" })).await;
+    assert_eq!(cluster.call("DescribeKey", &missing).await.status, 400);
+    assert_lines(&diagnosis(&cluster).await, &[]);
+    assert_lines(&review(&cluster).await, &["it hid no write"]);
+    cluster.heal().await;
+
+    cluster.run("fault lag").await;
+    cluster.call_until_ok("DisableKey", &json!({ "KeyId": key })).await;
+    assert_eq!(cluster.call("DescribeKey", &missing).await.status, 400);
+    assert_lines(&diagnosis(&cluster).await, &["old state of a lag"]);
+
+    cluster.run("fault answer ThrottlingException ListKeys --share 0.0001").await;
+    cluster.call_until_ok("ListKeys", &json!({})).await;
+    assert_lines(&review(&cluster).await, &[]);
+}
+
 /// Catches an idle fault without a notice, because it held a message that the Regions exchange after each reset.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fault_right_after_a_reset_is_idle() {

@@ -146,7 +146,6 @@ async fn send_traffic(cluster: &Cluster, kind: FaultKind, (sealed, hsm): &(Value
         FaultKind::Store(StoreFault::LocksOut) => call("ConnectCustomKeyStore", hsm.clone()).await,
         FaultKind::Store(StoreFault::Rotates) => call("Decrypt", sealed.clone()).await,
         FaultKind::Store(_) => call("Encrypt", json!({ "KeyId": sealed["KeyId"], "Plaintext": "aGk=" })).await,
-        FaultKind::Lag => call("ListKeys", json!({})).await,
         FaultKind::ReadFails => {
             cluster.run_keyrum("log", &["verify"]).await;
             // A new cluster has nothing on disk to verify until it has some entries.

@@ -230,7 +230,8 @@ impl Injection<'_> {
 
         let number = self.injector.allocate_number(&parts).await?;
         self.injector.reserve(number).await?;
-        let mut injected = self.describe_fault(number, LedgerKind::Nodes, self.describe(&all_parts));
+        let kind = if fault == Fault::Lag { LedgerKind::Lag } else { LedgerKind::Nodes };
+        let mut injected = self.describe_fault(number, kind, self.describe(&all_parts));
         injected.nodes = nodes_of(&parts);
         let target = region.map(|region| NodeOrRegion { region, node: None });
         let rule = self.rule(number, vec![(target, fault)]);

@@ -22,6 +22,8 @@ const ENTRIES_MAX: usize = 1000;
 pub enum LedgerKind {
     /// A fault that only nodes hold.
     Nodes,
+    /// A `lag` fault, which only nodes hold too. Its effects are the writes that it hides.
+    Lag,
     /// An `answer` fault, which the endpoint holds.
     Answer,
     /// An outage of this Region, which the endpoint and the Region's nodes hold.
@@ -163,7 +165,7 @@ impl InjectedFault {
     pub(crate) fn lost_region(&self) -> Option<&Region> {
         match &self.kind {
             LedgerKind::Outage(region) => Some(region),
-            LedgerKind::Nodes | LedgerKind::Answer | LedgerKind::Stores => None,
+            LedgerKind::Nodes | LedgerKind::Lag | LedgerKind::Answer | LedgerKind::Stores => None,
         }
     }
 }
@@ -187,7 +189,7 @@ impl LedgerEntry {
         self.is_uncertain |= !silent_nodes.is_empty();
 
         match self.fault.kind {
-            LedgerKind::Nodes => {}
+            LedgerKind::Nodes | LedgerKind::Lag => {}
             LedgerKind::Stores => match own(&collection.stores) {
                 Some(count) => counts.push(count),
                 None => self.is_uncertain = true,

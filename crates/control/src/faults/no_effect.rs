@@ -50,7 +50,7 @@ pub(super) fn usual_reason(spec: &FaultSpec) -> Option<&'static str> {
         (FaultSpec::Cut { .. } | FaultSpec::Delay { .. } | FaultSpec::Bandwidth { .. }, _) => {
             "these nodes exchanged no message while it was active"
         }
-        (FaultSpec::Lag { .. }, _) => "no request that it applies to arrived while it was active",
+        (FaultSpec::Lag { .. }, _) => "it hid no write; make the write while the lag lasts, and not before it",
         (FaultSpec::Hold { .. }, _) => "no replica, rotation or key store that it covers changed while it was active",
         (FaultSpec::ReadFails { .. }, _) => "the node did not read its disk, because it serves requests from memory",
         (FaultSpec::DiskFull { .. }, _) => "the node needed no more space, because it reserves that in advance",

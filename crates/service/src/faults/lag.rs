@@ -13,7 +13,7 @@ use std::time::Duration;
 use keyrum_authz::{MalformedPolicy, NamedPrincipal, Policy, PolicyKind};
 use keyrum_consensus::ReadMode;
 use keyrum_peers::faults::{Capture, CapturedFault, Fault};
-use keyrum_state::{Caller, Command, GrantPrincipal, Refusal, State, command, decide};
+use keyrum_state::{Caller, Command, Event, GrantPrincipal, Refusal, State, command, decide};
 use tokio::time::timeout;
 
 use crate::faults::FaultEffects;
@@ -77,7 +77,6 @@ impl FaultEffects {
         }
         let lag = self.oldest_lag()?;
         note_view(UsedView::Lag);
-        lag.count_effect();
         lag.capture.downcast().ok()
     }
 
@@ -92,10 +91,12 @@ impl FaultEffects {
         }
     }
 
-    /// Counts a request that the lag has affected, if there is a lag.
-    pub(crate) fn count_hidden_write(&self) {
-        if let Some(lag) = self.oldest_lag() {
-            lag.count_effect();
+    /// Counts a committed command as an effect of every active lag, unless its events change nothing for clients. A
+    /// lag without such a write shows the latest state, however many requests read it.
+    pub(crate) fn count_hidden_write(&self, events: &[Event]) {
+        let Some(faults) = &self.injected else { return };
+        if !events.iter().all(is_bookkeeping) {
+            faults.captured_faults(|fault| *fault == Fault::Lag).iter().for_each(CapturedFault::count_effect);
         }
     }
 
@@ -113,7 +114,6 @@ impl FaultEffects {
         command: &Command,
     ) -> Result<(), ServiceError> {
         if self.is_lagging() || self.propagation_affects_writes {
-            self.count_hidden_write();
             match decide(stale, Some(caller), self.world.clock.now(), command) {
                 // Ignore these refusals. They come from an outdated domain key version or feature level in the old
                 // state, and not from a write that the caller made.
@@ -136,6 +136,24 @@ impl FaultEffects {
             (Some(_), _) => Err(self.stale_rejection(Refusal::MalformedPolicy(MalformedPolicy::InvalidPrincipals))),
         }
     }
+}
+
+/// Returns whether an event changes nothing that a client has asked for, so that a lag hides no write with it.
+fn is_bookkeeping(event: &Event) -> bool {
+    matches!(
+        event,
+        Event::KeyUsesRecorded { .. }
+            | Event::ClockConfirmed { .. }
+            | Event::FeatureLevelRaised { .. }
+            | Event::UpgradeCompleted
+            | Event::JoinCompleted
+            | Event::MessagesSent { .. }
+            | Event::MessageApplied { .. }
+            | Event::MessagesDelivered { .. }
+            | Event::ChannelResumed { .. }
+            | Event::IdentitiesShared { .. }
+            | Event::IdentitiesAwaited { .. }
+    )
 }
 
 /// Returns the ARNs of the principals that a command's key policy or grant names.

@@ -85,7 +85,6 @@ impl IdentityManager {
             && let Some(stale) = self.faults.stale_state(ctx.mode)
             && !stale.credentials_are_valid(&ctx.caller)
         {
-            self.faults.count_hidden_write();
             return Err(self.faults.stale_rejection(Refusal::CredentialsInvalid));
         }
         Ok(())
