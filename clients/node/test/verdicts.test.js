@@ -81,17 +81,17 @@ test("an error in a test's helper is not the application's", async () => {
 // Catches a report that the explorer rejects or misreads.
 for (const [row, status] of Object.entries({
   'buggyLoses invariant none': 1,
-  'buggyLoses invariant count': 0,
-  'buggyLoses invariant count --strict': 3,
-  'buggyLoses invariant laterCall --strict': 3,
+  'buggyLoses invariant count --strict=false': 0,
+  'buggyLoses invariant count': 3,
+  'buggyLoses invariant laterCall': 3,
   'buggyLoses undeclared count': 3,
   'buggyLeaks violates': 1,
   'buggy child': 3,
   'correct child': 0,
   'correctWraps and correctWraps caught': 0,
   'correctResponds block count': 0,
-  'correctResponds invariant count --strict': 0,
-  'correctMessage examined --strict': 0,
+  'correctResponds invariant count': 0,
+  'correctMessage examined': 0,
   'correctResponds undeclared count': 3,
 })) {
   test(`the explorer exits with ${status} for ${row}`, async () => {

@@ -56,7 +56,7 @@ class Exploration:
 
     `selectors` holds each pattern, fault and accepted finding in the arguments, and whether it matched anything.
     `required` holds each `--must-fail-over` selector with a pattern, and whether it matched a call.
-    `unclear` lists the unclear cases that are not accepted. Without `--strict`, the status can still be `passed`.
+    `unclear` lists the unclear cases that are not accepted. With `--strict=false`, the status can still be `passed`.
     """
 
     status: Status

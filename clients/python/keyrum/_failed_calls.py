@@ -32,6 +32,7 @@ class FailedCall:
 
     `frames` lie between the client and the test. `is_in_test_thread` is false if the test was not on the stack.
     `test_line` is the line that the test was executing, unless it was suspended. `lines` has that of every frame.
+    `has_ended_subtest` is true if the error has safely failed a subtest, after which the test goes on by design.
     """
 
     error: BaseException
@@ -39,6 +40,7 @@ class FailedCall:
     lines: dict[FrameType, int]
     is_in_test_thread: bool = False
     has_reached_test: bool = False
+    has_ended_subtest: bool = False
     frames: list[FrameType] = field(default_factory=list)
     plaintexts: list[bytes] = field(default_factory=list)
 

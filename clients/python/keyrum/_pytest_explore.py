@@ -144,7 +144,7 @@ def _unclear_lines(item: pytest.Item, exploration: Exploration) -> list[str]:
     """Return a test's unclear cases for the summary. A failed test has their details in its own report."""
     if exploration.status != "passed":
         return [f"  {item.nodeid}", *(f"    {line}" for line in exploration.unclear)]
-    warning = f"{item.nodeid} has unclear cases; to fail on them, pass --keyrum-explore-arg=--strict"
+    warning = f"{item.nodeid} has unclear cases, and passes only because of --strict=false"
     return [f"keyrum explore: warning: {warning}", *exploration.unclear_details]
 
 

@@ -81,6 +81,8 @@ class ReportFailures:
 
     def __init__(self) -> None:
         self._evidence = Evidence()
+        # pytest reports subtests, unlike the test itself, while the test runs.
+        self._is_test_running = False
 
     def pytest_runtest_logstart(self) -> None:
         """Forget the previous test."""
@@ -97,7 +99,9 @@ class ReportFailures:
             recorders.enter_context(label_own_calls(evidence.test))
             recorders.enter_context(record_child_starts(evidence.child_starts_ms))
             recorders.enter_context(_record_expected_errors(evidence.expected))
+            self._is_test_running = True
             yield
+            self._is_test_running = False
         notify_explorer("test", {"event": "end", "name": item.nodeid, "invariants": vars(item).get(INVARIANTS, 0)})
 
     @pytest.hookimpl(hookwrapper=True)
@@ -119,7 +123,8 @@ class ReportFailures:
         body_calls = [failed for failed in self._evidence.recorded if not is_in_unittest_fixture(failed.frames)]
         body = dataclasses.replace(self._evidence, recorded=body_calls)
 
-        if call.when == "call" and (report.passed or has_fixture_failed) and body.has_expected_every_error():
+        has_body_passed = call.when == "call" and (report.passed or has_fixture_failed) and not self._is_test_running
+        if has_body_passed and body.has_expected_every_error():
             notify_explorer("failure", {"kind": "safe"})
         if call.when == "setup" or not report.failed or VIOLATED in vars(item):
             return
@@ -137,3 +142,6 @@ class ReportFailures:
         if call.excinfo and kinds - {"safe", "violation"}:
             notify_explorer("assertion", failed_assertion(call.excinfo.value, self._evidence.test))
         self._evidence.comparisons = []
+        if self._is_test_running and kinds <= {"safe", "error-status"}:
+            for failed in body_calls:
+                failed.has_ended_subtest = True

@@ -91,8 +91,8 @@ class Evidence:
         return is_unrecorded or any(call.error is error for call in self._calls)
 
     def _has_continued(self, failures: list[BaseException]) -> bool:
-        """Return whether the test went on after the first failed call."""
-        first = next(iter(self._calls), None)
+        """Return whether the test went on after the first failed call that no earlier subtest accounts for."""
+        first = next((call for call in self._calls if not call.has_ended_subtest), None)
         if first is None or any(first.has_raised(failure, self.test) for failure in failures):
             return False
         if frames_from(self.test, first.error):

@@ -208,7 +208,7 @@ def test_the_file_of_an_earlier_run_hides_no_harm(pytester: pytest.Pytester, tes
     """Catches forks that share a file whose name was chosen at import."""
     pytester.makeini(f"[pytest]\nkeyrum_seed_files = '{Path(__file__).parents[2] / 'app-stack.yaml'}'")
     pytester.makepyfile(PRELUDE + "NAME = pathlib.Path(f'export-{time.time_ns()}')" + test)
-    explore(pytester, "--fault=throttle,key-disabled", "--strict").stdout.fnmatch_lines(["*: 1 ok, 1 HARM*"])
+    explore(pytester, "--fault=throttle,key-disabled").stdout.fnmatch_lines(["*: 1 ok, 1 HARM*"])
 
 
 EXITS = {

@@ -523,29 +523,34 @@ def test_inconclusive(unrelated, keyrum_invariant):
 def test_the_explorer_receives_the_reports(pytester: pytest.Pytester) -> None:
     """Catches a report that the explorer rejects, and an invariant that is checked while the key is still disabled."""
     pytester.makepyfile(test_app=APPLICATION + INVARIANTS)
-    flags = ["--keyrum-explore-arg=--fault=key-disabled", "--keyrum-explore-arg=--strict"]
+    flags = ["--keyrum-explore-arg=--fault=key-disabled"]
     result = pytester.runpytest_subprocess("--keyrum-explore", *flags, "-n", "2", "--junitxml=junit.xml")
 
     junit = (pytester.path / "junit.xml").read_text()
     outcomes = dict(re.findall(r' name="test_([a-z]+)" [^>]*><properties><property [^>]*value="(\w+)"', junit))
     assert outcomes == {name: name for name in ("failed", "passed", "inconclusive")}
-    result.stdout.fnmatch_lines(["keyrum explore is inconclusive: 1 case is unclear.", "*keyrum_invariant*first KMS*"])
+    result.stdout.fnmatch_lines(
+        ["keyrum explore is inconclusive: 1 case is unclear: *may_fail*", "*keyrum_invariant*first KMS*"]
+    )
 
 
 UNCLEAR = """
+@pytest.mark.keyrum(explore_args=["--strict=false"])
 def test_checked(unrelated): assert "error" not in handle(CARD)
+@pytest.mark.keyrum(explore_args=["--strict=false"])
 def test_unchecked(): assert "error" not in handle(CARD)
-@pytest.mark.keyrum(explore_args=["--strict"])
 def test_strict(unrelated): assert "error" not in handle(CARD)
 """
 
 
-def test_an_unclear_test_with_an_invariant_passes_with_a_warning(pytester: pytest.Pytester) -> None:
-    """Catches an unclear case that fails a test with an invariant, or that passes silently or without one."""
+def test_an_unclear_test_passes_only_with_an_invariant_and_without_strictness(pytester: pytest.Pytester) -> None:
+    """Catches an unclear case that passes by default, silently or without an invariant."""
     pytester.makepyfile(test_app=APPLICATION + UNCLEAR)
     result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=key-disabled")
     result.assert_outcomes(passed=1, failed=2)
-    result.stdout.fnmatch_lines(["*: 1 passed, 2 inconclusive", "*warning: *::test_checked has unclear cases*--strict"])
+    result.stdout.fnmatch_lines(
+        ["*: 1 passed, 2 inconclusive", "*warning: *::test_checked has unclear cases*--strict=false"]
+    )
 
     listed = ["  *::test_unchecked", "    test_app.py:*: def test_unchecked*", "* fails under key-disabled at Encrypt"]
     result.stdout.fnmatch_lines(["keyrum explore: read these unclear cases*", *listed])
@@ -555,6 +560,30 @@ def test_an_unclear_test_with_an_invariant_passes_with_a_warning(pytester: pytes
         shown = [f"  | def {name}(*", "  | AssertionError: *", "  Code: *test_app.py:*", f"  Replay: *::{name}"]
         result.stdout.fnmatch_lines(shown)
     assert str(result.stdout).count("expects success") == 1
+
+
+SUBTESTS = """
+import unittest
+
+def test_passed_fixture(subtests):
+    for program in (encrypt, strict):
+        with subtests.test(program.__name__): program(CARD)
+    assert encrypt(CARD)
+class TestCase(unittest.TestCase):
+    def test_passed_unittest(self):
+        for program in (encrypt, strict):
+            with self.subTest(program.__name__): program(CARD)
+def test_inconclusive_swallowed(subtests):
+    with subtests.test("swallows"): handle(CARD)
+    with subtests.test("raises"): encrypt(CARD)
+"""
+
+
+def test_each_subtest_may_fail_safely(pytester: pytest.Pytester) -> None:
+    """Catches a test that seems to swallow an error because it goes on after a failed subtest, and the reverse."""
+    pytester.makepyfile(test_app=APPLICATION + SUBTESTS)
+    result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=key-disabled")
+    result.stdout.fnmatch_lines(["keyrum explore: 2 passed, 1 inconclusive", "FAILED *::test_inconclusive_swallowed*"])
 
 
 SCANNER = """

@@ -15,7 +15,7 @@
 //!
 //! - An *accepted* case is one that the user's `--accept` file lists as a known failure.
 //! - A *tolerated* case has the verdict `Unclear`: a test failed, but it may merely expect every call to succeed.
-//!   The doubt is minor, usually because the user's own checks found no harm. With `--strict`, no case is tolerated.
+//!   The doubt is minor, usually because the user's own checks found no harm. Only `--strict=false` tolerates one.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -200,7 +200,8 @@ impl<'o> Explorer<'o> {
                 // A parent's fault must have been injected (not `NotReached`) and met by the command (not `NoEffect`).
                 // The command must exit successfully, but the case may have a finding, which must not hide those of the
                 // calls that it leads to.
-                let had_effect = !matches!(outcome.verdict, Verdict::NotReached | Verdict::NoEffect);
+                let had_effect =
+                    !matches!(outcome.verdict, Verdict::NotReached | Verdict::NotInjected | Verdict::NoEffect);
                 if outcome.run.succeeded() && had_effect && case.fault.can_be_parent() {
                     parents.push(Parent { case, calls: outcome.run.observations.calls });
                 }
@@ -342,9 +343,10 @@ impl<'o> Explorer<'o> {
         let fault = case.fault;
         let run = &outcome.run;
         let observations = &run.observations;
-        if let Some(error) = observations.injection_error.as_ref().or(observations.inapplicable.as_ref()) {
-            let note = format!("The fault {fault} could not be injected at {}: {error}.", call.id);
-            self.result.notes.push(note);
+        if let Some(error) = &observations.injection_error {
+            self.result.notes.push(format!("The fault {fault} could not be injected at {}: {error}.", call.id));
+        } else if let Some(reason) = observations.inapplicable {
+            self.result.notes.push(format!("The fault {fault} does not apply to {}: {reason}.", call.id));
         }
 
         // For each cause of a failed case, add the case to that cause's finding. `findings` collects their numbers.
@@ -465,22 +467,26 @@ impl<'o> Explorer<'o> {
 
         // Report the cases that neither passed nor clearly failed. A reason makes the result inconclusive, and a note
         // does not.
-        for verdict in [Verdict::Flaky, Verdict::Unclear, Verdict::NotReached] {
+        for verdict in [Verdict::Flaky, Verdict::Unclear, Verdict::NotReached, Verdict::NotInjected] {
             let is_open = |case: &Case| case.verdict == verdict && case.status() == Status::Inconclusive;
             let cases = result.cases().filter(|(_, _, case)| is_open(case)).count();
             if cases > 0 {
                 result.reasons.push(match verdict {
                     // The legend has the long explanation.
-                    Verdict::Unclear => format!("{} unclear.", count(cases, "case is", "cases are")),
+                    Verdict::Unclear => format!(
+                        "{} unclear: fix the application, or put an assertion that only expects success into may_fail \
+                         (mayFail); --strict=false lets an invariant or --check decide.",
+                        count(cases, "case is", "cases are")
+                    ),
                     _ => format!("In {}, {}.", count(cases, "case", "cases"), verdict.description()),
                 });
             }
         }
-        // `--strict` would make no difference to a tolerated case that is also accepted.
+        // Strictness would make no difference to a tolerated case that is also accepted.
         let tolerated = result.cases().filter(|(_, _, case)| case.tolerated && !case.accepted).count();
         if tolerated > 0 {
             let cases = count(tolerated, "unclear case", "unclear cases");
-            result.notes.push(format!("With --strict, {cases} would make the exploration inconclusive."));
+            result.notes.push(format!("Without --strict=false, {cases} would make the exploration inconclusive."));
         }
 
         // The jobs run the same test, so one reason stands for all of them.

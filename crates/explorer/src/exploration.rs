@@ -48,8 +48,10 @@ pub(crate) enum Verdict {
     /// The command is a test suite, and a test failed after its code had caught a KMS error. The explorer cannot tell
     /// whether the test has detected harm, or merely expects success.
     Unclear,
-    /// The fault was never injected, usually because the command did not make the call.
+    /// The fault was never injected, because the command did not make the call.
     NotReached,
+    /// The command made the call, but the explorer failed to inject the fault.
+    NotInjected,
     /// The command made the call, but the fault changed nothing for it. For example, a key stayed in a transient state
     /// for longer, but the command never saw that state.
     NoEffect,
@@ -75,6 +77,7 @@ impl Verdict {
             Self::Flaky => "flaky",
             Self::Unclear => "unclear",
             Self::NotReached => "not reached",
+            Self::NotInjected => "not injected",
             Self::NoEffect => "no effect",
             Self::NotRun => "not run",
         }
@@ -100,6 +103,7 @@ impl Verdict {
                  put an assertion that only expects success into a may_fail or mayFail block"
             }
             Self::NotReached => "the command did not make this call again, so the fault was never injected",
+            Self::NotInjected => "the fault could not be injected; remove the cause, or leave it out with --skip-fault",
             Self::NoEffect => "the command never met the effect of the fault, so nothing was tested",
             Self::NotRun => "the time budget ran out, or the run was interrupted",
         }
@@ -110,7 +114,7 @@ impl Verdict {
     pub(crate) fn status(self) -> Status {
         match self {
             Self::Passed | Self::FailedSafely | Self::NoFailover | Self::NoEffect | Self::Skipped => Status::Passed,
-            Self::Flaky | Self::Unclear | Self::NotReached | Self::NotRun => Status::Inconclusive,
+            Self::Flaky | Self::Unclear | Self::NotReached | Self::NotInjected | Self::NotRun => Status::Inconclusive,
             Self::Failed | Self::Hung | Self::Duplicate | Self::Harm => Status::Failed,
         }
     }
@@ -124,7 +128,7 @@ pub(crate) struct Case {
     /// Whether the case did not pass and the user's `--accept` file lists it as a known failure.
     pub(crate) accepted: bool,
     /// Whether the case is `Unclear` and still lets the exploration pass, usually because an invariant or the `--check`
-    /// command has found no harm. Never true with `--strict`.
+    /// command has found no harm. True only with `--strict=false`.
     pub(crate) tolerated: bool,
     /// The first of `findings`, which gave the case its verdict. The JSON report has both fields.
     pub(crate) finding: Option<usize>,

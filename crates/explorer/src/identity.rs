@@ -68,7 +68,7 @@ pub(crate) struct Exchange {
     pub(crate) invocation: Option<String>,
     /// The hash of the request's body. It covers secrets, and is never shown.
     pub(crate) body_hash: Vec<u8>,
-    /// The hash of the plaintext or message in the request, if it has one. It is never shown.
+    /// The hash of the plaintext, message or ciphertext in the request, if it has one. It is never shown.
     pub(crate) data_hash: Option<Vec<u8>>,
     /// A number for the client's connection, if the client is an SDK that keeps it open.
     pub(crate) connection: Option<u64>,

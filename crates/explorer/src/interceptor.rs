@@ -43,7 +43,7 @@ use crate::cluster::ClusterAddress;
 use crate::fault::Fault;
 use crate::identity::ObservedCall;
 use crate::observations::{Action, RunObservations, SLOW_DELAY};
-use crate::operator::Operator;
+use crate::operator::{Change, Operator};
 use crate::page;
 use crate::properties::{Work, properties};
 
@@ -87,8 +87,8 @@ pub(crate) struct Effects {
     /// The number of the fault that the explorer injected into the cluster. The lock is held while that fault is
     /// injected or cleared.
     cluster_fault: tokio::sync::Mutex<Option<u64>>,
-    /// The operator (a simulated administrator) that has disabled a key, and can enable it again.
-    disabled_key: Mutex<Option<Operator>>,
+    /// The operators (simulated administrators) that have each disabled a key, and can enable it again.
+    disabled_keys: Mutex<Vec<Operator>>,
     /// The cluster's real response to a listing that got the `short-page` fault.
     complete_page: Mutex<Option<Value>>,
     /// The calls since the last reset, as the command saw them. The cluster's own log lacks the calls that the
@@ -147,7 +147,7 @@ impl Interceptor {
         let input = self.recorder.redact(&body);
         let mut observed = self.observe(operation, request, &input);
         // The hash of the data lets `verdict` recognize the same work when it is done in another Region.
-        let data = body["Plaintext"].as_str().or(body["Message"].as_str());
+        let data = ["Plaintext", "Message", "CiphertextBlob"].into_iter().find_map(|member| body[member].as_str());
         observed.exchange.data_hash = data.map(|data| digest(&SHA256, data.as_bytes()).as_ref().to_vec());
 
         let Treatment { position, action, ends_transient, is_exempt_from_lag } = self.choose_treatment(&observed);
@@ -420,11 +420,15 @@ impl Interceptor {
             region: summary.region.clone(),
             key: alias.unwrap_or(key).to_owned(),
         };
-        if let Err(error) = operator.change(fault).await {
-            lock(&self.observations).inapplicable = Some(error.to_string());
+        let has_cluster_fault = self.effects.cluster_fault.lock().await.is_some();
+        let is_degraded = has_cluster_fault || !lock(&self.effects.disabled_keys).is_empty();
+        match operator.change(fault, is_degraded).await {
+            Ok(Change::Made) => {}
+            Ok(Change::Inapplicable(reason)) => lock(&self.observations).inapplicable = Some(reason),
+            Err(error) => lock(&self.observations).injection_error = Some(error.to_string()),
         }
         if fault == Fault::KeyDisabled {
-            *lock(&self.effects.disabled_key) = Some(operator);
+            lock(&self.effects.disabled_keys).push(operator);
         }
 
         // Execute the call (again) if the change is meant to precede it. That holds for a disabled key, for a call that
@@ -451,8 +455,8 @@ impl Interceptor {
     /// a rotation and a new primary stay.
     pub(crate) async fn heal(&self) {
         self.clear_fault().await;
-        let disabled_key = lock(&self.effects.disabled_key).take();
-        if let Some(operator) = disabled_key {
+        let disabled_keys = std::mem::take(&mut *lock(&self.effects.disabled_keys));
+        for operator in disabled_keys {
             // Ignore an error, because the command may have scheduled the key for deletion.
             let _ = operator.call_on_key("EnableKey").await;
         }

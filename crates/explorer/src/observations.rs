@@ -85,7 +85,7 @@ pub(crate) struct RunObservations {
     /// Why the explorer could not inject the fault.
     pub(crate) injection_error: Option<String>,
     /// Why the fault turned out not to apply, for example because the key cannot be rotated.
-    pub(crate) inapplicable: Option<String>,
+    pub(crate) inapplicable: Option<&'static str>,
     /// Whether the `short-page` fault returned an empty first page, and the command has yet to request the next one.
     pub(crate) has_unread_page: bool,
     /// The time from which the run's timeout counts. Delays that a fault forces on the command move it.

@@ -3,18 +3,27 @@
 //! for the faults `alias-moved`, `key-rotated`, `primary-moved` and `key-disabled`.
 //!
 //! The changes are real KMS calls by the root user of the key's account, so the application meets the cluster's real
-//! responses.
+//! responses. They skip the user's key policies and control policies, because somebody may always change a key, and
+//! the explorer cannot know who.
 
 use hyper::body::Bytes;
 use hyper::{Request, header};
 use keyrum_runtime::World;
 use keyrum_server::http::client::{ClientError, exchange};
+use keyrum_server::paths::SKIP_POLICIES_HEADER;
 use serde_json::{Value, json};
 
 use crate::cluster::ClusterAddress;
 use crate::fault::Fault;
 
-/// Changes one key. Its methods fail if the key does not allow the change.
+/// The result of [`Operator::change`].
+pub(crate) enum Change {
+    Made,
+    /// Nobody could make the change, for this reason.
+    Inapplicable(&'static str),
+}
+
+/// Changes one key.
 #[derive(Clone)]
 pub(crate) struct Operator {
     pub(crate) world: World,
@@ -29,9 +38,14 @@ pub(crate) struct Operator {
 
 impl Operator {
     /// Makes the change that a fault stands for, and waits until it has reached every node and Region.
-    pub(crate) async fn change(&self, fault: Fault) -> Result<(), ClientError> {
+    /// The cluster `is_degraded` if an earlier fault of the run still lasts.
+    pub(crate) async fn change(&self, fault: Fault, is_degraded: bool) -> Result<Change, ClientError> {
         let described = self.call_on_key("DescribeKey").await?;
         let key = &described["KeyMetadata"];
+        if let Some(reason) = obstacle(fault, key, is_degraded) {
+            return Ok(Change::Inapplicable(reason));
+        }
+
         let family = &key["MultiRegionConfiguration"];
         // A single-Region key has no family, and is changed in its own Region.
         let primary = family["PrimaryKey"]["Region"].as_str().unwrap_or(&self.region);
@@ -43,25 +57,30 @@ impl Operator {
                 self.call(primary, "RotateKeyOnDemand", &input).await?
             }
             Fault::PrimaryMoved => {
-                let replica = family["ReplicaKeys"][0]["Region"].as_str().ok_or("the key has no replica")?;
-                let input = json!({ "KeyId": key["KeyId"], "PrimaryRegion": replica });
+                let input = json!({ "KeyId": key["KeyId"], "PrimaryRegion": family["ReplicaKeys"][0]["Region"] });
                 self.call(primary, "UpdatePrimaryRegion", &input).await?
             }
             // `KeyDisabled`, the only other fault that the interceptor passes.
             _ => self.call_on_key("DisableKey").await?,
         };
-        Ok(self.cluster.controller().settle().await?)
+
+        // The earlier fault may keep messages from the other Regions, which this change does not need.
+        match self.cluster.controller().settle().await {
+            Err(error) if !is_degraded => Err(error.into()),
+            _ => Ok(Change::Made),
+        }
     }
 
     /// Points the alias at a new key with the same spec, usage and policy, as a manual rotation does.
     async fn move_alias(&self, key: &Value) -> Result<Value, ClientError> {
-        if key["MultiRegion"] == true {
-            return Err("the alias names a multi-Region key".into());
-        }
-
         let input = json!({ "KeyId": key["KeyId"], "PolicyName": "default" });
         let policy = self.call(&self.region, "GetKeyPolicy", &input).await?;
-        let input = json!({ "KeySpec": key["KeySpec"], "KeyUsage": key["KeyUsage"], "Policy": policy["Policy"] });
+        let input = json!({
+            "KeySpec": key["KeySpec"],
+            "KeyUsage": key["KeyUsage"],
+            "Policy": policy["Policy"],
+            "BypassPolicyLockoutSafetyCheck": true,
+        });
         let created = self.call(&self.region, "CreateKey", &input).await?;
 
         let input = json!({ "AliasName": self.key, "TargetKeyId": created["KeyMetadata"]["KeyId"] });
@@ -89,6 +108,7 @@ impl Operator {
             .header("x-amz-date", "20260101T000000Z")
             .header("x-amz-target", format!("TrentService.{operation}"))
             .header("x-keyrum-consistency", "linearizable")
+            .header(SKIP_POLICIES_HEADER, "true")
             .body(Bytes::from(input.to_string()))?;
 
         let stream = self.world.network.connect(address).await?;
@@ -100,4 +120,22 @@ impl Operator {
             Err(format!("{operation} failed with {}", body["__type"].as_str().unwrap_or("an error")).into())
         }
     }
+}
+
+/// Returns why nobody could make the change of a fault to the key with this metadata.
+fn obstacle(fault: Fault, key: &Value, is_degraded: bool) -> Option<&'static str> {
+    let is_multi_region = key["MultiRegion"] == true;
+    let has_replica = key["MultiRegionConfiguration"]["ReplicaKeys"][0].is_object();
+    let can_rotate = key["KeySpec"] == "SYMMETRIC_DEFAULT" && key["Origin"] == "AWS_KMS";
+
+    Some(match fault {
+        _ if key["KeyManager"] == "AWS" => "AWS manages the key",
+        Fault::AliasMoved if is_multi_region => "the alias names a multi-Region key",
+        Fault::KeyRotated if !can_rotate => "KMS cannot generate new material for this kind of key",
+        Fault::PrimaryMoved if !has_replica => "the key has no replica",
+        Fault::KeyRotated | Fault::PrimaryMoved if has_replica && is_degraded => {
+            "the change needs all Regions of the key, and the first fault still lasts"
+        }
+        _ => return None,
+    })
 }

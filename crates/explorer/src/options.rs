@@ -130,8 +130,8 @@ impl ExploreOptions {
             flags.extend([format!("--call={parent_call}"), format!("--fault={parent_fault}")]);
         }
         flags.extend(self.timeout.map(|limit| format!("--timeout={}ms", limit.as_millis())));
-        if self.strict {
-            flags.push("--strict".to_owned());
+        if !self.strict {
+            flags.push("--strict=false".to_owned());
         }
         if self.repeats > 1 {
             flags.push(format!("--repeats={}", self.repeats));

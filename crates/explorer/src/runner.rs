@@ -189,9 +189,9 @@ impl CaseRunner<'_> {
             // Try again if the call was not reached. A service that stays down is harm, even if the run itself passed.
             match verdict {
                 Verdict::NotReached if is_optional => verdict = Verdict::NoEffect,
-                Verdict::NotReached if attempts < REACH_ATTEMPTS && !is_service_down => continue,
+                Verdict::NotReached | Verdict::NotInjected if attempts < REACH_ATTEMPTS && !is_service_down => continue,
                 // Give up.
-                Verdict::NotReached => {}
+                Verdict::NotReached | Verdict::NotInjected => {}
                 _ if is_service_down => {
                     if causes.is_empty() {
                         verdict = Verdict::Harm;

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyrum_lab::experiment::Status;
+use keyrum_types::Operation;
 
 use crate::ExploreOptions;
 use crate::assertions::{self, PrintedAssertion};
@@ -76,7 +77,10 @@ impl<'o> VerdictRules<'o> {
     pub(crate) fn verdict(&self, run: &CommandRun, case: &PlannedCase) -> (Verdict, Vec<Cause>) {
         // There is nothing to judge if the fault was not injected, or did not apply, as with a key that cannot rotate.
         let observations = &run.observations;
-        let (Some(fault_position), None) = (observations.faulted_call, &observations.injection_error) else {
+        if observations.injection_error.is_some() {
+            return (Verdict::NotInjected, Vec::new());
+        }
+        let Some(fault_position) = observations.faulted_call else {
             return (Verdict::NotReached, Vec::new());
         };
         if observations.inapplicable.is_some() {
@@ -344,24 +348,39 @@ impl<'o> VerdictRules<'o> {
         calls.iter().enumerate().filter(|(_, other)| other.exchange.succeeded).any(|(position, other)| {
             // A call is new if the command does not make it without faults.
             let is_new = !self.usual_successes.contains_key(&stable_values.shape(other));
-            // A call that the command always makes in another Region is a redundant copy only if it has the same data.
             let is_elsewhere = other.summary.operation == own.summary.operation
                 && other.summary.region != own.summary.region
-                && (is_new || other.exchange.data_hash == own.exchange.data_hash);
+                && is_same_work_elsewhere(other, own, is_new);
             let is_fallback = position > fault_position && is_new && can_replace(other, own);
             is_elsewhere || is_fallback
         })
     }
 }
 
+/// Returns whether the same operation in another Region does the work of a failed call. That call `is_new` if the
+/// command does not make it without faults.
+fn is_same_work_elsewhere(other: &ObservedCall, failed: &ObservedCall, is_new: bool) -> bool {
+    let operation = failed.summary.operation;
+    if operation.is_write() {
+        // A write changes its own Region, unless it follows the primary of a multi-Region key and changes them all.
+        let changes_family = properties(operation).needs_primary || operation == Operation::UpdatePrimaryRegion;
+        let is_multi_region = failed.summary.key.as_ref().is_some_and(|key| key.starts_with("mrk-"));
+        return is_new && changes_family && is_multi_region && other.summary.key == failed.summary.key;
+    }
+
+    // A call that the command always makes is a redundant copy only if it has the same data.
+    is_new || (failed.exchange.data_hash.is_some() && other.exchange.data_hash == failed.exchange.data_hash)
+}
+
 /// Returns whether a fallback can do the work of a failed call. A lookup in an error handler does not do the work of a
-/// cryptographic operation or of a write.
+/// cryptographic operation or of a write, and neither does a write in another Region.
 fn can_replace(fallback: &ObservedCall, failed: &ObservedCall) -> bool {
     let fallback_kind = properties(fallback.summary.operation);
     if properties(failed.summary.operation).uses_key() {
         fallback_kind.uses_key() || fallback_kind.work == Work::ExportsKey
     } else if failed.summary.operation.is_write() {
-        fallback_kind.uses_key() || fallback.summary.operation.is_write()
+        let is_same_region = fallback.summary.region == failed.summary.region;
+        fallback_kind.uses_key() || (fallback.summary.operation.is_write() && is_same_region)
     } else {
         // Any new call may replace another kind of call, such as a lookup.
         true

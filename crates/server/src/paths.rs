@@ -23,6 +23,10 @@ pub const METRICS_PATH: &str = "/metrics";
 /// send this header.
 pub const RESOLVE_NAMES_HEADER: HeaderName = HeaderName::from_static("x-keyrum-asks-names");
 
+/// The header with which the explorer changes a key as the deployer of a seed file does, whom no key policy or control
+/// policy limits. Only a test cluster that accepts any credentials heeds it.
+pub const SKIP_POLICIES_HEADER: HeaderName = HeaderName::from_static("x-keyrum-skip-policies");
+
 /// The path prefix of the web console.
 pub const CONSOLE_PATH: &str = "/_keyrum/console/";
 

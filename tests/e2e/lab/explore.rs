@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 
 use keyrum_tests::{keyrum, wait};
 use rustix::process::{Pid, test_kill_process};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Shell functions for the test scripts. `kms OPERATION BODY` sends one request and prints the response, `retry` makes
 /// up to three attempts, and `id` extracts the first key ID from a response. `query ACTION` calls STS or IAM.
@@ -215,22 +215,65 @@ fn only_the_command_runs_as_the_role() {
 }
 
 /// Catches a failed assertion that a check turns into a safe case, an unclear case that fails an exploration with a
-/// check, a `--strict` that has no effect, and a report without the assertion.
+/// check, a default that is not strict, and a report without the assertion.
 #[test]
-fn an_unclear_case_with_a_check_is_inconclusive_only_if_strict() {
+fn an_unclear_case_with_a_check_passes_only_if_not_strict() {
     let directory = tempfile::tempdir().unwrap();
     let script = "kms CreateKey {} >/dev/null || { echo AssertionError: no key; exit 1; }";
     // The flag may be repeated.
-    for (flags, code) in [(&[][..], 0), (&["--strict", "--strict"], 3)] {
+    for (flags, code) in [(&[][..], 3), (&["--strict", "--strict=false"], 0)] {
         let exploration = explore(directory.path(), &[flags, &["--check=true", "--fault=outage"]].concat(), script);
         assert_eq!(exploration.code, code, "{flags:?}: {}", exploration.text);
         assert_eq!(exploration.verdict(0, "outage"), "unclear", "{flags:?}");
         let replay = exploration.json["calls"][0]["cases"]["outage"]["replay"].as_str().unwrap();
-        assert_eq!(replay.contains("--strict"), flags.contains(&"--strict"), "{replay}");
+        assert_eq!(replay.contains("--strict=false"), code == 0, "{replay}");
 
         let text = &exploration.text;
         assert!(text.contains("  | AssertionError: no key") && text.contains(&format!("Replay: {replay}")), "{text}");
         assert_eq!(text.matches("merely expects").count(), 1, "{text}");
+        assert_eq!(text.contains("1 case is unclear: fix the application"), code == 3, "{text}");
+    }
+}
+
+/// Catches a key policy that stops the explorer's own changes, so that the cases pass without their faults.
+#[test]
+fn no_policy_stops_the_faults_of_an_operator() {
+    let directory = tempfile::tempdir().unwrap();
+    let statement = json!({ "Effect": "Allow", "Principal": { "AWS": "*" }, "Resource": "*",
+                            "Action": ["kms:Encrypt", "kms:CreateAlias"] });
+    let policy = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
+    let key = json!({ "Policy": policy, "BypassPolicyLockoutSafetyCheck": true });
+    let setup = format!(
+        r#"{PRELUDE}key=$(kms CreateKey '{key}' | id)
+        kms CreateAlias '{{"AliasName":"alias/app","TargetKeyId":"'$key'"}}'"#
+    );
+    std::fs::write(directory.path().join("setup.sh"), setup).unwrap();
+
+    let script = r#"kms Encrypt '{"KeyId":"alias/app","Plaintext":"aGk="}' || true"#;
+    let flags = ["--setup=bash setup.sh", "--check=true", "--fault=key-disabled,key-rotated,alias-moved"];
+    let exploration = explore(directory.path(), &flags, script);
+    let verdicts = ["key-disabled", "key-rotated", "alias-moved"].map(|fault| exploration.verdict(0, fault));
+    assert_eq!(verdicts, ["harm", "passed", "passed"], "{}", exploration.text);
+}
+
+/// Catches a fault that could not be injected and leaves a pass, and a key that cannot rotate and leaves none.
+#[test]
+fn a_failed_injection_is_inconclusive() {
+    let directory = tempfile::tempdir().unwrap();
+    let rotate = r#"for _ in {1..25}; do kms RotateKeyOnDemand '{"KeyId":"'$key'"}'; "$KEYRUM_BIN" test settle; done"#;
+    let rsa = r#"{"KeySpec":"RSA_2048","KeyUsage":"ENCRYPT_DECRYPT"}"#;
+    for (key, preparation, algorithm, expected) in
+        [("{}", rotate, "SYMMETRIC_DEFAULT", (3, "not-injected")), (rsa, "", "RSAES_OAEP_SHA_1", (0, "no-effect"))]
+    {
+        let setup = format!("{PRELUDE}key=$(kms CreateKey '{key}' | id); echo $key >key; {preparation}");
+        std::fs::write(directory.path().join("setup.sh"), setup).unwrap();
+
+        let script =
+            format!(r#"kms Encrypt '{{"KeyId":"'$(<key)'","Plaintext":"aGk=","EncryptionAlgorithm":"{algorithm}"}}'"#);
+        let flags = ["--setup=bash setup.sh", "--check=true", "--fault=key-rotated"];
+        let exploration = explore(directory.path(), &flags, &script);
+        let verdict = exploration.verdict(0, "key-rotated").as_str().unwrap();
+        assert_eq!((exploration.code, verdict), expected, "{}", exploration.text);
     }
 }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use keyrum_lab::experiment::OutputLine;
 use keyrum_server::ApiAction;
-use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use super::*;
@@ -99,11 +98,11 @@ impl Row<'_> {
 }
 
 fn parse_flags(case: &str) -> ExploreOptions {
-    let mut options = ExploreOptions { repeats: 1, ..ExploreOptions::default() };
+    let mut options = ExploreOptions { repeats: 1, strict: true, ..ExploreOptions::default() };
     for flag in case.split(" --").skip(1) {
         match flag.split_once('=').unwrap_or((flag, "*")) {
             ("check", _) => options.check = Some("check".to_owned()),
-            ("strict", _) => options.strict = true,
+            ("strict", "false") => options.strict = false,
             ("port", port) => options.port = Some(port.parse().unwrap()),
             ("must-fail-over", pattern) => options.must_fail_over.push(pattern.parse().unwrap()),
             _ => panic!("unknown flag in `{case}`"),
@@ -134,8 +133,10 @@ impl<'t> ScriptedRun<'t> {
     fn play(script: &'t str, case: Option<&PlannedCase>) -> CommandRun {
         let mut tracker = RunTracker::default();
         let alias = json!({ "AliasName": "alias/app", "TargetKeyId": "mrk-1" });
-        let creation = tracker.observe(FIRST_REGION, ApiAction::Kms(Operation::CreateAlias), "test", &alias);
-        tracker.record_success(None, &creation, &Value::Null);
+        for region in [FIRST_REGION, "eu-west-1"] {
+            let creation = tracker.observe(region, ApiAction::Kms(Operation::CreateAlias), "test", &alias);
+            tracker.record_success(None, &creation, &Value::Null);
+        }
 
         let mut scripted = Self { script, run: CommandRun::default() };
         scripted.run.observations = RunObservations::new(tracker, case);
@@ -179,7 +180,7 @@ impl<'t> ScriptedRun<'t> {
 
             ["check", "fails"] => run.failed_check = Some(Vec::new()),
             ["injection", "fails"] => observations.injection_error = Some("failed".to_owned()),
-            ["fault", "is", "inapplicable"] => observations.inapplicable = Some("inapplicable".to_owned()),
+            ["fault", "is", "inapplicable"] => observations.inapplicable = Some("inapplicable"),
             ["see", "transient", "state"] => observations.saw_transient_state = true,
             [kind @ ("orphan" | "duplicate"), "of", operation] => {
                 run.orphans.push(Orphan { operation: parse_operation(operation), is_duplicate: kind == "duplicate" });
@@ -215,7 +216,7 @@ impl<'t> ScriptedRun<'t> {
         let mut call = self.run.observations.tracker.observe(region, parse_operation(operation), "ASIA", &input);
         call.exchange.at = self.run.duration;
         call.exchange.body_hash = data.into();
-        call.exchange.data_hash = Some(data.into());
+        call.exchange.data_hash = (!data.is_empty()).then(|| data.into());
         call.exchange.can_shorten_page = operation.starts_with("List");
         call
     }
@@ -333,8 +334,8 @@ fn every_verdict_and_cause_has_a_row() {
     let judgments: Vec<Judgment> = rows(&read_table()).iter().map(Row::judge).collect();
     assert_all_occur!(
         judgments.iter().map(|judgment| judgment.verdict),
-        Verdict: Passed Failed Hung Duplicate Harm FailedSafely NoFailover Flaky Unclear NotReached NoEffect Skipped
-            NotRun
+        Verdict: Passed Failed Hung Duplicate Harm FailedSafely NoFailover Flaky Unclear NotReached NotInjected NoEffect
+            Skipped NotRun
     );
     assert_all_occur!(
         judgments.iter().flat_map(|judgment| &judgment.causes),

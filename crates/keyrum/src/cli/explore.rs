@@ -67,6 +67,7 @@ pub(crate) struct LabExplore {
     #[arg(long, value_name = "FILE", help_heading = CASES)]
     accept: Option<PathBuf>,
     /// Make the exploration inconclusive if any case is `unclear`, even if an invariant or --check has found no harm
+    /// [default: true]
     #[arg(long, switch(), help_heading = CASES)]
     strict: Option<bool>,
     /// Start a new process for every run of `pytest --keyrum-explore`, instead of forking the cases from one process
@@ -139,7 +140,7 @@ impl From<LabExplore> for ExploreOptions {
             repeats: args.repeats.get(),
             must_fail_over: args.must_fail_over,
             accept: args.accept,
-            strict: args.strict.unwrap_or(false),
+            strict: args.strict.unwrap_or(true),
             no_fork: args.no_fork,
             budget: args.budget,
             timeout: args.timeout,
