@@ -10,9 +10,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use hyper::Method;
-use keyrum_endpoint::api_faults::{CallFilter, CallList, operation_named};
+use keyrum_endpoint::api_faults::{ApiOperation, CallFilter, CallList, operation_named};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::NodeName;
+use keyrum_server::ApiService;
 use keyrum_state::Stacks;
 use keyrum_types::Region;
 use serde::de::IgnoredAny;
@@ -352,9 +353,11 @@ impl Controller {
         }
     }
 
-    /// Returns the KMS calls that the endpoint has received since the last reset.
+    /// Returns the KMS and tagging calls that the endpoint has received since the last reset.
     pub async fn calls(&self, filter: CallFilter) -> Result<CallList, ControlError> {
-        if let Some(operation) = &filter.operation {
+        if let Some(operation) = &filter.operation
+            && ApiOperation::named(operation).is_none_or(|known| known.service != ApiService::Tagging.name())
+        {
             operation_named(operation).map_err(|error| ControlError::Invalid(error.to_string()))?;
         }
 

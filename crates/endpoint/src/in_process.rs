@@ -34,6 +34,7 @@ use crate::front_end::FrontEnd;
 use crate::hooks::{HookResponse, Hooks, RegionGate};
 use crate::local_kms::RequestScope;
 use crate::local_regions::{ChosenNode, LocalRegions};
+use crate::tag_writes::Step;
 use crate::{health, unverified_caller};
 
 /// An endpoint's defaults and limits for requests.
@@ -116,6 +117,14 @@ impl Endpoint {
 }
 
 impl LocalNodes {
+    /// Responds to a proxy in another process, which needs the names of the key and caller to match its API faults.
+    async fn respond_with_names(&self, request: &ApiRequest<'_>) -> HttpResponse {
+        match self.resolve_names(request).await {
+            Ok(names) => json_response(names.to_json()),
+            Err(error) => error_response(&error),
+        }
+    }
+
     /// Authenticates and validates a request without executing it, and returns the names of its keys and caller.
     async fn resolve_names(&self, request: &ApiRequest<'_>) -> Result<KeyAndCallerNames, ApiError> {
         let any_node = true;
@@ -142,7 +151,7 @@ impl LocalNodes {
     /// Chooses a node in the request's Region, after starting that Region if necessary. Fails if the request is signed
     /// for an unknown Region, or for another service. `any_node` means that the request does not need the leader.
     async fn choose_node(&self, request: &ApiRequest<'_>, any_node: bool) -> Result<ChosenNode, ApiError> {
-        let (claim, service) = (request.checked_claim()?, request.service.name());
+        let (claim, service) = (request.checked_claim()?, request.signed().service.name());
         let region = requested_region(request);
         if claim.is_none_or(|claim| claim.service() == service) {
             self.wait_for_region(region).await?;
@@ -160,19 +169,18 @@ impl LocalNodes {
 
 impl Executor for LocalNodes {
     async fn execute(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
-        // A proxy in another process requests the names of the key and caller, to match its API faults.
+        if let Some(step) = Step::of(request) {
+            return Box::pin(self.respond_to_tagging_step(step, request, monitors)).await;
+        }
         if request.http.parts.headers.contains_key(RESOLVE_NAMES_HEADER) {
-            return match Box::pin(self.resolve_names(request)).await {
-                Ok(names) => json_response(names.to_json()),
-                Err(error) => error_response(&error),
-            };
+            return Box::pin(self.respond_with_names(request)).await;
         }
         match (request.service, request.action) {
             (_, Some(ApiAction::Kms(operation))) => {
                 self.respond_to_kms(OperationModel::of(operation), request, monitors).await
             }
             (_, Some(ApiAction::Tagging(operation))) => {
-                Box::pin(self.respond_to_tagging(operation, request, &monitors.metrics)).await
+                Box::pin(self.respond_to_tagging(operation, request, monitors)).await
             }
             (ApiService::Kms | ApiService::Tagging, _) => request.error_response(&ApiError::unknown_operation()),
             (ApiService::Sts, _) => Box::pin(self.respond_to_sts(request, &monitors.metrics)).await,

@@ -24,6 +24,7 @@ mod local_regions;
 mod proxy;
 mod request_headers;
 pub mod route;
+mod tag_writes;
 #[cfg(test)]
 mod tests;
 mod unsupported_services;

@@ -161,6 +161,8 @@ pub struct ApiRequest<'r> {
     pub action: Option<ApiAction>,
     /// The protocol of the body and the response. STS and IAM have their own, and ignore this one.
     pub protocol: Protocol,
+    /// For the KMS request that writes one key of TagResources or UntagResources, that request.
+    pub origin: Option<&'r ApiRequest<'r>>,
     claim: Result<Option<SignatureClaim<'r>>, ApiError>,
     /// The result of [`Self::parse_body`].
     members: Option<Members<'r>>,
@@ -174,6 +176,7 @@ impl<'r> ApiRequest<'r> {
             service: action.service(),
             action: Some(action),
             protocol,
+            origin: None,
             claim: SignatureClaim::parse(&http.parts),
             members: None,
         }
@@ -184,7 +187,7 @@ impl<'r> ApiRequest<'r> {
         let claim = SignatureClaim::parse(&http.parts);
         let parsed = claim.as_ref().ok().and_then(Option::as_ref);
         let (service, action) = ApiService::of_query(&http.parts, &http.body, parsed);
-        Self { http, service, action, protocol: Protocol::Json, claim, members: None }
+        Self { http, service, action, protocol: Protocol::Json, origin: None, claim, members: None }
     }
 
     /// Parses a KMS request's body in advance, for a request whose [members](Self::members) are needed more than once.
@@ -218,6 +221,11 @@ impl<'r> ApiRequest<'r> {
     /// Returns whether the request can change the state.
     pub fn is_write(&self) -> bool {
         self.action.is_some_and(ApiAction::is_write)
+    }
+
+    /// Returns the request that the client has signed, which is this one unless it has an origin.
+    pub fn signed(&self) -> &Self {
+        self.origin.unwrap_or(self)
     }
 
     /// Returns the signature, or `None` if the request is unsigned. Fails if the signature is malformed.

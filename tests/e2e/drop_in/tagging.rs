@@ -233,6 +233,40 @@ async fn faults_reach_the_tagging_api() {
     }
 }
 
+/// Catches a tagging call or a key's write that the list of calls lacks, and a write that no fault on KMS can reach.
+#[tokio::test]
+async fn each_write_is_a_kms_call() {
+    let dev = small_cluster(&[]).await;
+    let cluster = Cluster::up(&ClusterSpec { test_clock: true, ..ClusterSpec::one_region(1) }).await;
+    for url in [&dev.ready.endpoint, cluster.endpoint()] {
+        let (spared, throttled) = (new_key(url, "a").await, new_key(url, "b").await);
+        let answer = json!({ "error": "ThrottlingException" });
+        let throttle = json!({ "fault": "answer", "answer": answer, "operations": ["TagResource"], "key": throttled });
+        control_at(url, "POST", "faults", throttle).await;
+
+        let input = json!({ "ResourceARNList": [spared, throttled], "Tags": { "owner": "ada" } });
+        let failed = call(url, "TagResources", input).await["FailedResourcesMap"].take();
+        assert_eq!((&failed[&spared], &failed[&throttled]["ErrorCode"]), (&Value::Null, &answer["error"]), "{failed}");
+        let owned = call(url, "GetResources", json!({ "TagFilters": [{ "Key": "owner" }] })).await;
+        assert_eq!(arns_in(&owned), [&spared]);
+
+        let listed = control_at(url, "GET", "calls", json!({})).await;
+        let calls = &listed["calls"].as_array().unwrap()[2..];
+        let operations = Vec::from_iter(calls.iter().map(|call| &call["operation"]));
+        assert_eq!(operations, ["TagResources", "TagResource", "TagResource", "GetResources"]);
+        let of_key = |arn: &str| calls.iter().find(|call| call["key"] == arn).unwrap();
+        assert_eq!(of_key(&spared)["decision"]["key_arn"], spared);
+        assert_eq!(of_key(&throttled)["fault"], 1);
+
+        // A lost response of KMS fails the whole request, which a client then sends again.
+        control_at(url, "POST", "faults", json!({ "fault": "answer", "answer": "reset", "times": 1 })).await;
+        let untag = json!({ "ResourceARNList": [spared], "TagKeys": ["owner"] });
+        assert_eq!(call(url, "UntagResources", untag).await["__type"], "InternalServiceException");
+        let filtered = control_at(url, "GET", "calls?operation=UntagResources", json!({})).await;
+        assert_eq!(filtered["calls"][0]["status"], 500);
+    }
+}
+
 /// Catches keys that are written one after the other, so that a request with many of them always times out.
 #[tokio::test]
 async fn twenty_keys_are_tagged_on_a_slow_disk() {

@@ -1,5 +1,5 @@
-//! Records the KMS calls that a test cluster's endpoint has received since the last reset, so that tests can count
-//! them.
+//! Records the calls to KMS and the tagging API that a test cluster's endpoint has received since the last reset, so
+//! that tests can count them.
 //!
 //! This log is separate from the console's request feed for two reasons. It includes the calls that a fault kept from
 //! reaching a node, and it never omits a call silently. Beyond 16 MiB it drops the oldest calls, but counts them by
@@ -20,7 +20,7 @@ use keyrum_server::decision::{CallDecision, DECISION_HEADER, truncate};
 use keyrum_server::http::{Breakage, json_body_of};
 use keyrum_server::protocol::json;
 use keyrum_server::protocol::json::Value;
-use keyrum_server::{ApiRequest, ApiService};
+use keyrum_server::{ApiAction, ApiRequest, ApiService};
 use keyrum_types::{Region, escape_for_terminal};
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +45,7 @@ const OBSERVATIONS_MAX: usize = 100;
 /// The request members that name a key, by precedence.
 const KEY_MEMBERS: [&str; 5] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasName", "DestinationKeyId"];
 
-/// One KMS call in the log.
+/// One call in the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoggedCall {
     /// Its position since the last reset, from 1.
@@ -196,10 +196,12 @@ impl CallFilter {
 impl CallLog {
     /// Logs the start of a call, and returns a ticket for [`Self::end`]. A ticket is the call's position since the
     /// endpoint started, so unlike the call's number it stays unique across resets.
-    /// Returns `None` for the services other than KMS, whose calls are not logged.
+    /// Returns `None` for STS and IAM, whose calls are not logged.
     pub fn begin(&self, request: &ApiRequest<'_>, region: Option<&Region>) -> Option<u64> {
-        self.observe_client(request);
-        let operation = request.kms_operation()?;
+        if request.origin.is_none() {
+            self.observe_client(request);
+        }
+        let action = Self::logged_action(request)?;
         let claim = request.claim();
 
         let members = request.members().unwrap_or_default();
@@ -210,13 +212,18 @@ impl CallLog {
 
         // `push` assigns the number.
         Some(self.push(LoggedCall {
-            operation: operation.name.into(),
+            operation: action.name().into(),
             region: region.cloned(),
             key: key.and_then(within_limit),
             encryption_context: context.and_then(string_map),
             access_key: claim.and_then(|claim| within_limit(claim.access_key())),
             ..LoggedCall::default()
         }))
+    }
+
+    /// Returns a request's action, if the log has the calls of its service.
+    pub(super) fn logged_action(request: &ApiRequest<'_>) -> Option<ApiAction> {
+        request.action.filter(|action| matches!(action, ApiAction::Kms(_) | ApiAction::Tagging(_)))
     }
 
     /// Notes a misaddressed client, and the Region of a request for STS.
@@ -301,7 +308,7 @@ impl CallLog {
         self.edit(ticket, |retained| retained.set_decision(response));
     }
 
-    /// Logs that a fault has failed a request to a service other than KMS.
+    /// Logs that a fault has failed a request to a service whose calls are not logged.
     pub fn add_other_failure(&self, failure: OtherFailure) {
         lock(&self.0).other_failures.add(failure);
     }

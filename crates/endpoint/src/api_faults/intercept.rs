@@ -1,18 +1,22 @@
-//! Wraps each call at a test cluster's endpoint, to apply the active API faults. KMS calls are logged too.
+//! Wraps each call at a test cluster's endpoint, to apply the active API faults. Calls to KMS and the tagging
+//! API are logged too.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use hyper::header::{HeaderName, HeaderValue};
 use keyrum_server::decision::DECISION_HEADER;
 use keyrum_server::http::Breakage;
 use keyrum_server::metrics::RequestTimer;
+use keyrum_server::tagging::{self, Change};
 use keyrum_server::{ApiAction, ApiError, ApiRequest, FeedRecorder};
 use keyrum_types::Region;
 use tokio::time::Instant;
 
-use super::{ApiFaults, FAULT_HEADER, InjectedError, KeyAndCallerNames, NO_RESPONSE, OtherFailure};
+use super::{ApiFaults, CallLog, FAULT_HEADER, InjectedError, KeyAndCallerNames, NO_RESPONSE, OtherFailure};
 use crate::executor::{Executor, HttpResponse, Monitors};
+use crate::tag_writes::{KeyWrite, Outcome, Step, change_of, result_of};
 
 // Values for the `executed` argument of `ApiFaults::apply`.
 const BEFORE_EXECUTION: bool = false;
@@ -26,10 +30,56 @@ impl ApiFaults {
         executor: &impl Executor,
         monitors: &Monitors,
     ) -> HttpResponse {
+        match change_of(request) {
+            Some(change) => {
+                let execute = || self.execute_in_steps(&change, request, executor, monitors);
+                Box::pin(self.wrap(request, executor, monitors, execute)).await
+            }
+            None => self.wrap(request, executor, monitors, || executor.execute(request, monitors)).await,
+        }
+    }
+
+    /// Executes a change of the tagging API so that each key's write is a call of its own.
+    async fn execute_in_steps(
+        &self,
+        change: &Change,
+        request: &ApiRequest<'_>,
+        executor: &impl Executor,
+        monitors: &Monitors,
+    ) -> HttpResponse {
+        let action = ApiAction::Tagging(change.operation());
+        let first_step = Step::request(request.http, None);
+        let checked = executor.execute(&ApiRequest::rpc(&first_step, action, request.protocol), monitors).await;
+        if !Step::is_confirmed(&checked) {
+            return checked;
+        }
+
+        let writes = (0..change.arns().len()).map(|index| async move {
+            let step = Step::request(request.http, Some(index));
+            let origin = ApiRequest::rpc(&step, action, request.protocol);
+            let write = KeyWrite::new(change, index, request.http)?;
+            let write = write.request(&origin);
+            result_of(&self.wrap(&write, executor, monitors, || executor.execute(&write, monitors)).await)
+        });
+        let Outcome { body, keys_written } = Outcome::of(change, join_all(writes).await);
+        match body {
+            Ok(body) => request.response(body),
+            Err(error) => request.error_response(&Change::interrupted(tagging::own_error(error), keys_written)),
+        }
+    }
+
+    /// Logs a call, and applies the faults around `execute`.
+    async fn wrap<F: Future<Output = HttpResponse>>(
+        &self,
+        request: &ApiRequest<'_>,
+        executor: &impl Executor,
+        monitors: &Monitors,
+        execute: impl FnOnce() -> F,
+    ) -> HttpResponse {
         let has_faults = self.has_active();
         // Looking for a Region can start it, so do that only for the log or for a fault.
         let region =
-            if has_faults || request.kms_operation().is_some() { executor.region(request).await } else { None };
+            if has_faults || CallLog::logged_action(request).is_some() { executor.region(request).await } else { None };
         let ticket = self.log.begin(request, region.as_ref());
 
         let response = match (request.action, region) {
@@ -44,14 +94,14 @@ impl ApiFaults {
                     started_at: Instant::now(),
                     has_failed: AtomicBool::new(false),
                 };
-                Box::pin(call.execute(executor)).await
+                Box::pin(call.execute(executor, execute)).await
             }
             // The upstream may serve an IAM action that Keyrum does not know.
             (None, Some(region)) if let Some(outage) = self.select_forwarded(region.as_str()) => {
                 Box::pin(outage.fail(&request.http.parts, &request.http.body)).await.respond(request, None)
             }
             // A request for an unknown action or Region gets its usual error.
-            _ => executor.execute(request, monitors).await,
+            _ => execute().await,
         };
 
         if let Some(ticket) = ticket {
@@ -68,7 +118,7 @@ struct FaultedCall<'c> {
     request: &'c ApiRequest<'c>,
     action: ApiAction,
     region: Region,
-    /// The call's place in the log, which has only KMS calls.
+    /// The call's place in the log, unless it is for STS or IAM.
     ticket: Option<u64>,
     started_at: Instant,
     /// Whether a fault has already failed the call.
@@ -77,7 +127,11 @@ struct FaultedCall<'c> {
 
 impl FaultedCall<'_> {
     /// Applies the faults that act before execution, executes the request, and applies those that act after it.
-    async fn execute(self, executor: &impl Executor) -> HttpResponse {
+    async fn execute<F: Future<Output = HttpResponse>>(
+        self,
+        executor: &impl Executor,
+        execute: impl FnOnce() -> F,
+    ) -> HttpResponse {
         let faults = self.faults;
         let request = self.request;
         let metrics = &self.monitors.metrics;
@@ -117,7 +171,7 @@ impl FaultedCall<'_> {
             return fail(injected, None);
         }
 
-        let response = executor.execute(request, self.monitors).await;
+        let response = execute().await;
         // The client may disconnect while a fault withholds the response.
         if let Some(ticket) = self.ticket {
             faults.log.set_decision(ticket, &response);
@@ -137,10 +191,13 @@ impl FaultedCall<'_> {
         // A silence ends with an error, which is not a second failure.
         let is_first = !self.has_failed.swap(true, Ordering::Relaxed);
 
-        if let Some((ticket, operation)) = self.ticket.zip(self.request.kms_operation()) {
+        if let Some(ticket) = self.ticket {
             self.faults.log.set_fault(ticket, self.request, fault);
             let feed = self.monitors.feed.as_ref();
-            if is_first && let Some(mut recorder) = FeedRecorder::begin(feed, operation, self.request.http) {
+            if is_first
+                && let Some(operation) = self.request.kms_operation()
+                && let Some(mut recorder) = FeedRecorder::begin(feed, operation, self.request.http)
+            {
                 recorder.set_region(&self.region);
                 recorder.end_at_endpoint(self.request, error, Some(fault), self.started_at.elapsed());
             }

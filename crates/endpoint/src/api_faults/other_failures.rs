@@ -13,7 +13,7 @@ use super::CallFilter;
 /// How many different failures are kept. The one that occurred least recently is dropped first.
 const FAILURES_MAX: usize = 100;
 
-/// A request to STS, IAM, the tagging API or a forwarded service that a fault has failed.
+/// A request to STS, IAM or a forwarded service that a fault has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherFailure {
     /// The request's Region.

@@ -15,12 +15,13 @@ use std::time::Duration;
 use keyrum_consensus::ReadMode;
 use keyrum_runtime::deadline_within;
 use keyrum_server::http::{IncomingRequest, RequestFacts};
+use keyrum_server::paths::SKIP_POLICIES_HEADER;
 use keyrum_server::service_call::{self, ServiceCall};
 use keyrum_server::sigv4::{AcceptedCredentials, CredentialError, SignatureClaim};
 use keyrum_server::sts::StsAction;
 use keyrum_server::{ApiAction, ApiError, ApiRequest, client_context, role_url};
 use keyrum_service::{AuditTrace, RequestContext, Retry};
-use keyrum_state::Caller;
+use keyrum_state::{Caller, SEED_FILE};
 use tokio::time::Instant;
 
 use super::LocalNodes;
@@ -119,6 +120,7 @@ impl LocalNodes {
         mode: ReadMode,
         retry: Option<Arc<Retry>>,
     ) -> Result<Authenticated, ApiError> {
+        let request = request.signed();
         let claim = request.checked_claim()?;
         // The holder of a web identity token presents no credentials that a role could replace.
         let has_caller = request.action != Some(ApiAction::Sts(StsAction::AssumeRoleWithWebIdentity));
@@ -170,6 +172,11 @@ impl LocalNodes {
             };
         } else if accepted == AcceptedCredentials::Any && !self.settings.client_context.is_empty() {
             client_context::apply(&self.settings.client_context, &mut caller, &chosen.region);
+        }
+
+        let may_skip_policies = self.settings.is_test_cluster && accepted == AcceptedCredentials::Any;
+        if may_skip_policies && headers.contains_key(SKIP_POLICIES_HEADER) {
+            caller.conditions.insert(SEED_FILE.to_owned(), Vec::new());
         }
 
         let context = RequestContext {

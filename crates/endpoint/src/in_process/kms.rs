@@ -14,7 +14,7 @@ use keyrum_server::metrics::RequestTimer;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::protocol::validate;
-use keyrum_server::{AcceptedCredentials, ApiError, ApiRequest, FeedRecorder};
+use keyrum_server::{AcceptedCredentials, ApiAction, ApiError, ApiRequest, FeedRecorder};
 use keyrum_service::CallTrace;
 use keyrum_types::{Operation, Region};
 use tokio::time::Instant;
@@ -207,8 +207,16 @@ impl LocalNodes {
                         recorder.mark_validated();
                     }
 
-                    let mut result =
-                        call.span.in_scope(chosen.node.call(operation, &authenticated.context, fields)).await;
+                    let context = &authenticated.context;
+                    // The caller may have lost its `tag:` permission since the tagging API checked it.
+                    let permitted = match call.request.origin.and_then(|origin| origin.action) {
+                        Some(ApiAction::Tagging(origin)) => chosen.node.permit_tagging(context, origin).await,
+                        _ => Ok(()),
+                    };
+                    let mut result = match permitted {
+                        Ok(()) => call.span.in_scope(chosen.node.call(operation, context, fields)).await,
+                        Err(error) => Err(error),
+                    };
                     if !self.must_repeat(call.request, chosen, &mut authenticated, &mut result).await {
                         return result;
                     }

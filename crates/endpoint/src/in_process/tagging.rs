@@ -1,17 +1,15 @@
 //! Serves the Resource Groups Tagging API, in the Region that a request is signed for.
 //!
-//! A change writes its keys concurrently, each through KMS's own TagResource or UntagResource. Each key is thus
-//! authorized by the log, counted against KMS's quota, and recorded in the audit trail. A client error fails only its
-//! key. A server error fails the request, because a client retries a request but not a failed key.
+//! [`crate::tag_writes`] describes how a change writes its keys.
 
 use std::ops::ControlFlow;
 
 use futures_util::future::join_all;
 use keyrum_consensus::ReadMode;
 use keyrum_server::audit::QueryCall;
-use keyrum_server::metrics::{RequestMetrics, RequestTimer};
+use keyrum_server::metrics::RequestTimer;
+use keyrum_server::paths::RESOLVE_NAMES_HEADER;
 use keyrum_server::protocol::model::OperationModel;
-use keyrum_server::protocol::validate;
 use keyrum_server::tagging::{self, Change, Request, Search};
 use keyrum_server::{ApiAction, ApiError, ApiRequest};
 use keyrum_types::TaggingOperation;
@@ -20,10 +18,11 @@ use tokio::time::Instant;
 use super::LocalNodes;
 use super::authentication::Authenticated;
 use super::kms::{by_deadline, read_mode};
-use crate::executor::HttpResponse;
+use crate::executor::{HttpResponse, Monitors};
 use crate::failover::Attempt;
 use crate::local_regions::ChosenNode;
 use crate::request_headers::time_left;
+use crate::tag_writes::{KeyWrite, Outcome, Step, change_of, result_of};
 
 impl LocalNodes {
     /// Executes a request of the tagging API and returns the HTTP response. Records the request in the metrics.
@@ -31,15 +30,44 @@ impl LocalNodes {
         &self,
         operation: TaggingOperation,
         request: &ApiRequest<'_>,
-        metrics: &RequestMetrics,
+        monitors: &Monitors,
     ) -> HttpResponse {
         let mut timer = RequestTimer::of(ApiAction::Tagging(operation));
-        let result = self.execute_tagging(operation, request, &mut timer).await.map_err(tagging::own_error);
-        metrics.record(&timer, result.as_ref().err().map(|error| error.code));
+        let result = self.execute_tagging(operation, request, monitors, &mut timer).await.map_err(tagging::own_error);
+        monitors.metrics.record(&timer, result.as_ref().err().map(|error| error.code));
         match result {
             Ok(body) => request.response(body),
             Err(error) => request.error_response(&error),
         }
+    }
+
+    /// Executes one step of a change for a test cluster's endpoint.
+    pub(super) async fn respond_to_tagging_step(
+        &self,
+        step: Step,
+        request: &ApiRequest<'_>,
+        monitors: &Monitors,
+    ) -> HttpResponse {
+        let Some(change) = change_of(request) else {
+            return request.error_response(&ApiError::unknown_operation());
+        };
+        let http = step.with_request_id(request.http);
+        let origin = ApiRequest::rpc(&http, ApiAction::Tagging(change.operation()), request.protocol);
+
+        let Some(index) = step.key else {
+            return Step::confirm(self.respond_to_tagging(change.operation(), &origin, monitors).await);
+        };
+        match KeyWrite::new(&change, index, &http) {
+            Ok(write) if http.parts.headers.contains_key(RESOLVE_NAMES_HEADER) => {
+                self.respond_with_names(&write.request(&origin)).await
+            }
+            Ok(write) => self.write_key(&write, &origin, monitors).await,
+            Err(error) => request.error_response(&error),
+        }
+    }
+
+    async fn write_key(&self, write: &KeyWrite, origin: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
+        self.respond_to_kms(OperationModel::of(write.operation), &write.request(origin), monitors).await
     }
 
     /// Chooses a node and executes the request on it. A search fails over to another node if necessary.
@@ -47,6 +75,7 @@ impl LocalNodes {
         &self,
         operation: TaggingOperation,
         request: &ApiRequest<'_>,
+        monitors: &Monitors,
         timer: &mut RequestTimer,
     ) -> Result<Vec<u8>, ApiError> {
         let headers = &request.http.parts.headers;
@@ -59,7 +88,7 @@ impl LocalNodes {
         let client_deadline = client_time_left.map(|left| Instant::now() + left);
         let mut attempt = Attempt::first(chosen, !operation.is_write(), client_time_left);
         loop {
-            let work = self.execute_tagging_on_node(operation, request, &attempt.chosen, mode);
+            let work = self.execute_tagging_on_node(operation, request, monitors, &attempt.chosen, mode);
             let work = by_deadline(attempt.shortened_deadline().or(client_deadline), Box::pin(work));
             match attempt.run(&self.regions, work).await {
                 ControlFlow::Break(result) => return result,
@@ -72,6 +101,7 @@ impl LocalNodes {
         &self,
         operation: TaggingOperation,
         request: &ApiRequest<'_>,
+        monitors: &Monitors,
         chosen: &ChosenNode,
         mode: ReadMode,
     ) -> Result<Vec<u8>, ApiError> {
@@ -79,8 +109,7 @@ impl LocalNodes {
         let authenticated = self.authenticate(request, chosen, mode).await?;
         let parsed = Request::parse(operation, request);
 
-        let mut call =
-            TaggingCall { nodes: self, request, chosen, authenticated, is_permitted: false, keys_written: 0 };
+        let mut call = TaggingCall { nodes: self, request, monitors, chosen, authenticated, keys_written: 0 };
         let (result, parameters) = match &parsed {
             Ok(Request::Search(search)) => (call.search(search).await, Vec::new()),
             Ok(Request::Change(change)) => (call.change(change).await, change.for_audit()),
@@ -100,15 +129,13 @@ impl LocalNodes {
     }
 }
 
-/// An authenticated request on one node. Each key's write has a clone, in which it can replace a stale caller.
-#[derive(Clone)]
+/// An authenticated request on one node.
 struct TaggingCall<'c> {
     nodes: &'c LocalNodes,
     request: &'c ApiRequest<'c>,
+    monitors: &'c Monitors,
     chosen: &'c ChosenNode,
     authenticated: Authenticated,
-    /// Whether the current caller has been found to have the `tag:` permission of a change.
-    is_permitted: bool,
     keys_written: usize,
 }
 
@@ -126,69 +153,34 @@ impl TaggingCall<'_> {
         change.check_region(&self.chosen.region)?;
         self.permit(change).await?;
 
-        let writes = change.arns().iter().map(|arn| self.clone().write_key(change, arn));
-        let results = join_all(writes).await;
-        self.keys_written = results.iter().filter(|result| result.is_ok()).count();
-
-        let failures =
-            change.arns().iter().zip(results).filter_map(|(arn, result)| Some((arn.as_str(), result.err()?)));
-        let failures = Vec::from_iter(failures);
-        // An unknown outcome takes precedence, because another server error may say that nothing was changed.
-        let server_errors = failures.iter().map(|(_, error)| error).filter(|error| error.status >= 500);
-        match server_errors.max_by_key(|error| error.outcome_unknown) {
-            Some(error) => Err(error.clone()),
-            None => Ok(Change::response(&failures)),
+        // The endpoint that has sent this step writes the keys itself.
+        if Step::of(self.request).is_some() {
+            return Ok(Change::response(&[]));
         }
+
+        let (nodes, request, monitors) = (self.nodes, self.request, self.monitors);
+        let writes = (0..change.arns().len()).map(|index| async move {
+            let write = KeyWrite::new(change, index, request.http)?;
+            result_of(&nodes.write_key(&write, request, monitors).await)
+        });
+        let outcome = Outcome::of(change, join_all(writes).await);
+        self.keys_written = outcome.keys_written;
+        outcome.body
     }
 
-    /// Checks the `tag:` permission, unless the current caller has passed that check.
+    /// Checks the `tag:` permission.
     async fn permit(&mut self, change: &Change) -> Result<(), ApiError> {
-        while !self.is_permitted {
+        loop {
             let mut result = self.chosen.node.permit_tagging(&self.authenticated.context, change.operation()).await;
             if !self.must_repeat(&mut result).await {
-                result?;
-                self.is_permitted = true;
+                return result;
             }
-        }
-        Ok(())
-    }
-
-    /// Executes the KMS request for one key. If it finds the caller stale, only this key is repeated, so that the
-    /// response still reports what happened to the others.
-    async fn write_key(mut self, change: &Change, arn: &str) -> Result<(), ApiError> {
-        let (operation, body) = change.kms_request(arn)?;
-        let operation = OperationModel::of(operation);
-        let (chosen, http) = (self.chosen, self.request.http);
-        let mut audit_record = chosen.audit.as_ref().map(|audit| audit.begin(operation, http)).transpose()?;
-
-        let result = loop {
-            if let Err(denial) = self.permit(change).await {
-                break Err(denial);
-            }
-            let input = validate::check(operation, &body)?;
-            if let Some(audit_record) = &mut audit_record {
-                audit_record.validated(&input, &mut self.authenticated.context);
-            }
-
-            let mut result = chosen.node.call(operation, &self.authenticated.context, input).await;
-            if !self.must_repeat(&mut result).await {
-                break result;
-            }
-        };
-
-        match &mut audit_record {
-            Some(audit_record) => audit_record.end(&self.authenticated.context, result).await.map(drop),
-            None => result.map(drop),
         }
     }
 
     /// Returns whether a step has found its caller stale, and must run again with the new one.
     async fn must_repeat<T>(&mut self, result: &mut Result<T, ApiError>) -> bool {
-        let has_new_caller = self.nodes.must_repeat(self.request, self.chosen, &mut self.authenticated, result).await;
-        if has_new_caller {
-            self.is_permitted = false;
-        }
-        has_new_caller
+        self.nodes.must_repeat(self.request, self.chosen, &mut self.authenticated, result).await
     }
 
     /// Writes the audit record of the request itself.

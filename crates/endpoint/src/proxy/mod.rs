@@ -139,7 +139,7 @@ impl RemoteNodes {
         timer.set_region(&entry.region);
         span.set_attribute("cloud.region", entry.region.as_str());
 
-        let mut outgoing = OutgoingRequest::new(request.http, claim);
+        let mut outgoing = OutgoingRequest::new(request.signed().http, claim);
         outgoing.may_generate_key_pair =
             request.kms_operation().is_some_and(|operation| operation.id.descriptor().generates_key_pair)
                 && client_time_left.is_none();
@@ -230,7 +230,7 @@ impl Executor for RemoteNodes {
         let entry = find_region(&regions, claim)?;
         let (fixed_order, is_write) = (true, false);
         let candidates = entry.candidates(fixed_order, is_write);
-        let mut outgoing = OutgoingRequest::new(request.http, claim);
+        let mut outgoing = OutgoingRequest::new(request.signed().http, claim);
         outgoing.only_resolves_names = true;
         let attempts = Attempts {
             outgoing: &outgoing,

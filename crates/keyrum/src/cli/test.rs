@@ -13,7 +13,7 @@ pub(crate) enum Test {
     Settle(ClusterSelector),
     /// Deliver one message between Regions that `keyrum fault hold` keeps back
     Step(ClusterSelector),
-    /// List the KMS calls that the endpoint has received since the last reset or restore
+    /// List the KMS and tagging calls that the endpoint has received since the last reset or restore
     Calls(ListCalls),
     /// Save the state of all Regions in the cluster's memory, and print the snapshot's handle
     Snapshot(ClusterSelector),

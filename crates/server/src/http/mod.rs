@@ -54,11 +54,14 @@ pub use connection_faults::Breakage;
 pub use event_stream::EventStream;
 pub use forwarder::{Destination, Forwarder, RelayedBody, RequestBody};
 pub use request_uid::RequestUid;
-pub use response::{body_of, build_response, error_response, error_response_to, json_body_of, json_response};
+pub use response::{
+    OUTCOME_HEADER, body_of, build_response, error_response, error_response_to, json_body_of, json_response,
+};
 pub(crate) use response::{cbor_error_response, cbor_response, mark_outcome};
 pub use tls::{Tls, TlsError};
 
 /// A request whose body has been read completely.
+#[derive(Clone)]
 pub struct IncomingRequest {
     /// The method, URI and headers.
     pub parts: Parts,

@@ -20,7 +20,7 @@ const EXPIRES: HeaderValue = HeaderValue::from_static("0");
 const PRAGMA: HeaderValue = HeaderValue::from_static("no-cache");
 
 /// The header that marks a failed request which may still have taken effect.
-const OUTCOME_HEADER: HeaderName = HeaderName::from_static("x-keyrum-outcome");
+pub const OUTCOME_HEADER: HeaderName = HeaderName::from_static("x-keyrum-outcome");
 
 /// Returns a successful response in the JSON protocol.
 pub fn json_response(body: Vec<u8>) -> Response<Full<Bytes>> {
