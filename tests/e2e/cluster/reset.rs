@@ -105,7 +105,7 @@ async fn a_reset_with_a_seeded_role_ends_sessions_without_a_restart() {
     let last_start = || std::fs::read(dev.ready.data().join(FIRST_REGION).join("node-1.start")).unwrap();
 
     let error_in = async |region: &str, session: &Credentials| {
-        let request = RawRequest::kms("ListKeys", "{}").signed_with(session, (endpoint, region, "kms"));
+        let request = RawRequest::kms("ListKeys", "{}").signed_with(session, (endpoint.as_str(), region, "kms"));
         request.send(endpoint).await.unwrap().json()["__type"].take()
     };
     // The second session's key has the same version as the key that replaces it.
