@@ -113,8 +113,8 @@ async fn a_reset_with_a_seeded_role_ends_sessions_without_a_restart() {
     wait::until_true("two resets without a restart", wait::LONG, async || {
         let created: Value =
             serde_json::from_str(&run(&dev, &["identity", "create-session", "app", "--json"])).unwrap();
-        let [id, secret, token] =
-            ["AccessKeyId", "SecretAccessKey", "SessionToken"].map(|name| created[name].as_str().unwrap());
+        let [id, secret, token] = ["AccessKeyId", "SecretAccessKey", "SessionToken"]
+            .map(|name| created["Credentials"][name].as_str().unwrap());
         let session = Credentials::new(id, secret, Some(token.to_owned()), None, "test");
         assert_eq!(error_in("eu-west-1", &session).await, "AccessDeniedException");
 
