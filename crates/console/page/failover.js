@@ -72,10 +72,10 @@ function explanation({ lost, findings }, verdict) {
   return h('div', { class: 'why' }, h('h3', null, `${verdict.name}, if ${lost} is lost`), causes.length ? h('ul', { class: 'statements' }, causes) : h('p', null, verdict.summary));
 }
 
-/** Returns the sentences about an outage that belong to no cell: its warnings, and keys that are unknown. @param {Outage} outage */
+/** Returns the sentences about an outage that belong to no cell: its warnings, and findings without a key. @param {Outage} outage */
 function asides({ findings, warnings }) {
   return [
-    ...findings.filter(({ keys }) => !keys.length).map(({ reason, fix }) => `Unchecked: ${reason} ${fix}`),
+    ...findings.filter(({ keys }) => !keys.length).map(({ status, problem, reason, fix }) => `${status === 'broken' ? `Broken: ${problem}.` : 'Unchecked:'} ${reason} ${fix}`),
     ...warnings.map(({ problem, reason, fix, resource }) => `Warning${resource ? ` about ${resource}` : ''}: ${problem}. ${reason} ${fix}`),
   ];
 }

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use keyrum_endpoint::MutualTls;
 use keyrum_node::data::{CancelFlag, DataDir};
+use keyrum_node::deployment::ClientCondition;
 use keyrum_peers::{NodeName, OperatorConnector, TlsCredentialsError, certs};
 use keyrum_runtime::{Blocking, World};
 use keyrum_types::Region;
@@ -100,6 +101,8 @@ pub struct RunningCluster {
     pub regions: BTreeMap<Region, RegionAddresses>,
     /// The Regions in the order of the topology.
     pub order: Vec<Region>,
+    /// Where the endpoint takes its clients to be. Standalone nodes have no such setting.
+    pub client_context: Vec<ClientCondition>,
     directory: PathBuf,
     /// The connection to the supervisor, or `None` for standalone nodes.
     supervisor: Option<SupervisorLink>,
@@ -136,7 +139,14 @@ impl RunningCluster {
         }
         let link =
             run.control.map_or(SupervisorLink::Unreachable, |path| SupervisorLink::Socket { path, pid: run.pid });
-        Ok(Self { regions, order, directory: directory.to_owned(), supervisor: Some(link), is_single_process })
+        Ok(Self {
+            regions,
+            order,
+            client_context: run.client_context,
+            directory: directory.to_owned(),
+            supervisor: Some(link),
+            is_single_process,
+        })
     }
 
     /// Makes this handle send its requests directly to a supervisor in this process.
@@ -187,7 +197,14 @@ impl RunningCluster {
                 node.admin = node.admin.replacen("http://", "https://", 1);
             }
         }
-        Ok(Self { regions, order, directory: data_dir.root().to_owned(), supervisor: None, is_single_process: false })
+        Ok(Self {
+            regions,
+            order,
+            client_context: Vec::new(),
+            directory: data_dir.root().to_owned(),
+            supervisor: None,
+            is_single_process: false,
+        })
     }
 
     /// Returns the data directory.

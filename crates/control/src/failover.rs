@@ -45,6 +45,7 @@ pub(crate) async fn read_cluster(running: &RunningCluster) -> Cluster {
         unreachable: Vec::new(),
         calls: recorded_calls(running).await,
         gaps: forwarded_gaps(&world, running).await,
+        client_context: running.client_context.clone(),
         now: world.clock.now(),
     };
     let states = join_all(running.order.iter().map(|region| read_state(running, region))).await;

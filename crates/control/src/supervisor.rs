@@ -39,6 +39,7 @@ use std::time::Duration;
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_endpoint::{MutualTls, RegionGate};
 use keyrum_node::data::{Claim, DataDir, DataSnapshot, Presence};
+use keyrum_node::deployment::ClientCondition;
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::{NodeName, OperatorConnector};
 use keyrum_runtime::{World, lock};
@@ -81,6 +82,8 @@ pub struct SupervisorSettings {
     pub first_use: bool,
     /// Whether the cluster's data need not last, as with `--ephemeral` or `--disposable`.
     pub is_disposable: bool,
+    /// Where the endpoint takes its clients to be. The failover check reads this from the run file.
+    pub client_context: Vec<ClientCondition>,
     /// Creates the cluster's initial identities and keys.
     pub provision: Arc<dyn Provision>,
 }
@@ -225,7 +228,13 @@ impl Supervisor {
 
         let socket = listeners.socket.as_deref();
         addresses
-            .write_run_file(&data_dir.run_file(), socket, self.settings.first_use, self.settings.is_disposable)
+            .write_run_file(
+                &data_dir.run_file(),
+                socket,
+                self.settings.first_use,
+                self.settings.is_disposable,
+                &self.settings.client_context,
+            )
             .inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         self.has_run_file.store(true, Ordering::SeqCst);
         Ok(addresses)

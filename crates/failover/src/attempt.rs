@@ -96,7 +96,7 @@ impl<'a> Attempt<'a> {
     pub(crate) fn is_explicitly_denied_by(&self, survivor: &Survivor<'_>) -> bool {
         self.decisions(survivor).any(|(side, _)| {
             let moved = side.equivalent_probe(&self.usage.probe, &self.comparison.lost);
-            side.rules_for(self.usage.operations.first()).any(|(rule, _)| rule.is_deny && side.applies(rule, &moved))
+            side.statements_for(self.usage.operations.first()).any(|rule| rule.is_deny && side.applies(rule, &moved))
         })
     }
 

@@ -106,19 +106,44 @@ struct CallerTest {
     is_coarse: bool,
 }
 
+/// The tests of the service control policies, by the number of a site and an account. Most such policies exempt some
+/// roles by their ARNs, so only the results of the tests may part a cohort, and not the ARNs themselves.
+#[derive(Default)]
+struct ControlTests(HashMap<(usize, AccountId), Vec<(CallerTest, Glob)>>);
+
+impl ControlTests {
+    /// Returns a value that is equal for two principals of an account if no service control policy tells them apart.
+    fn results(&mut self, site: usize, actor: &Actor) -> Vec<Option<String>> {
+        if actor.control_rules.is_empty() {
+            return Vec::new();
+        }
+
+        let tests = self.0.entry((site, actor.caller.account)).or_insert_with(|| {
+            let tests = BTreeSet::from_iter(actor.control_rules.iter().flat_map(|rule| caller_tests(rule)));
+            tests.into_iter().map(|test| (test.clone(), Glob::new(&test.pattern))).collect()
+        });
+        let result = |(test, glob): &(CallerTest, Glob)| {
+            let value = actor.attribute(&test.key).filter(|value| glob.matches(value))?;
+            Some(if test.is_coarse { value.to_owned() } else { String::new() })
+        };
+        tests.iter().map(result).collect()
+    }
+}
+
 impl Cohorts {
     /// Groups the users and roles of the first site, by what they have in all `sites`.
     pub(crate) fn new(sites: &[&Site<'_>], treatment: impl Fn(&Actor) -> Treatment) -> Self {
         let mut all = Self::default();
         let mut by_profile = HashMap::new();
+        let mut control_tests = ControlTests::default();
         for (index, arn) in BTreeSet::from_iter(sites[0].state.principal_arns()).into_iter().enumerate() {
             let (account, _) = PrincipalName::split_account(&arn).expect("a user's or role's ARN has an account");
             let actor = sites[0].actor(&arn, account);
 
             let mut profiles = Vec::new();
-            for site in sites {
+            for (number, site) in sites.iter().enumerate() {
                 let copy = site.actor(&arn, account);
-                profiles.push(Profile::of(&copy));
+                profiles.push((Profile::of(&copy), control_tests.results(number, &copy)));
                 for id in copy.rules.iter().filter_map(|rule| rule.key_ids.as_ref()).flatten() {
                     all.by_key_id.entry(*id).or_default().push(index);
                 }
@@ -186,12 +211,9 @@ impl Cohorts {
         chosen
     }
 
-    /// Returns each principal's mark, which is equal for two principals if no condition of the keys or of the
-    /// organization tells them apart.
+    /// Returns each principal's mark, which is equal for two principals if no condition of the keys tells them apart.
     fn marks(&self, keys: &[&RegionalKey<'_>]) -> Vec<u64> {
-        // Most service control policies exempt some roles by their ARNs. In a `Profile`, that would part every role.
-        let rules =
-            keys.iter().flat_map(|regional| regional.rules.iter().chain(regional.site.control_rules.of_services()));
+        let rules = keys.iter().flat_map(|regional| &regional.rules);
         let tests = BTreeSet::from_iter(rules.flat_map(|rule| caller_tests(rule)));
 
         let mut marks = vec![0; self.actors.len()];

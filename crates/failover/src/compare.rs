@@ -10,19 +10,21 @@ use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
 use keyrum_authz::PrincipalMatch;
+use keyrum_server::client_context::{is_network_key, is_vpc_key};
 use keyrum_types::{GrantOperation, Region};
 
-use crate::derive::{Probes, is_variable, probes};
+use crate::clients::Route;
+use crate::derive::{Probes, probes};
 use crate::doubt::Doubt;
 use crate::operations::Operations;
 use crate::probe::Probe;
 use crate::recorded::Calls;
 use crate::regional_values::{admitted_buckets, bucket_in, translate, with_bucket};
-use crate::rule::{Condition, Layer};
+use crate::rule::{Condition, Layer, Rule};
 use crate::side::{Side, Signature};
 use crate::site::Policies;
-use crate::unexercised::unexercised_key;
-use crate::value_source::{ValueSource, resource_field, value_source};
+use crate::unexercised::unexercised_keys;
+use crate::value_source::{ValueSource, resource_field, tests_location, value_source};
 use crate::values::{OTHER, matching_text};
 
 /// The cache is emptied when its `size` exceeds this.
@@ -33,7 +35,19 @@ const CACHED_USES_MAX: usize = 200_000;
 pub(crate) enum Decision {
     Allowed,
     Denied,
-    Undecided(Doubt),
+    /// There is at least one doubt. The user must accept each, so that accepting one does not hide another.
+    Undecided(Vec<Doubt>),
+}
+
+impl Decision {
+    /// Returns the decision with one more doubt. A denial stays certain.
+    fn with_doubt(self, doubt: Doubt) -> Self {
+        match self {
+            Self::Allowed => Self::Undecided(vec![doubt]),
+            Self::Denied => Self::Denied,
+            Self::Undecided(doubts) => Self::Undecided([doubts, vec![doubt]].concat()),
+        }
+    }
 }
 
 /// A request that the lost Region authorizes.
@@ -45,6 +59,8 @@ pub(crate) struct Use {
     pub(crate) is_for_any_name: bool,
     /// A *catch-all* stands for all requests that the probes may have missed. It is never denied.
     pub(crate) is_catch_all: bool,
+    /// Whether the lost Region allows the request only from other clients than those of its client context.
+    pub(crate) is_from_elsewhere: bool,
     /// One decision for each side in `Comparison::surviving_sides`, in the same order.
     pub(crate) decisions: Vec<Decision>,
 }
@@ -152,18 +168,17 @@ impl Comparison<'_> {
         }
 
         // Each of the `requests` is tried from each of the `locations`, which differ in keys such as `aws:SourceVpce`.
-        let Probes { requests, locations, mut doubt } = probes(lost, &self.surviving_sides, operation);
+        let Probes { requests, locations, mut doubts } = probes(lost, &self.surviving_sides, operation);
 
         // Every Allow needs a probe that meets it.
-        if doubt.is_none() {
+        if !doubts.contains(&Doubt::Combinations) {
             let all = Vec::from_iter(requests.iter().flat_map(|probe| from_each_location(probe, &locations)));
-            doubt = unexercised_key(lost, operation, &all).map(Doubt::Unexercised);
+            doubts.extend(unexercised_keys(lost, operation, &all).into_iter().map(Doubt::Unexercised));
         }
 
-        // Keyrum may lack the principal's policies. Only one doubt is kept, and this one replaces a doubt about the
-        // probes because it is harder to dispel.
+        // Keyrum may lack the principal's policies. The report shows only the first doubt, and this is harder to dispel.
         if lost.actor.policies == Policies::NoSuchPrincipal || lost.actor.unknown_boundary.is_some() {
-            doubt = Some(Doubt::Principal);
+            doubts.insert(0, Doubt::Principal);
         }
 
         let is_for_any_name = !self
@@ -172,31 +187,60 @@ impl Comparison<'_> {
             .any(|key| value_source(key) == ValueSource::RequestAlias);
         let recorded = self.recorded_probes(operation, requests.first());
 
-        // A request is a use if the lost Region allows it from some location.
         let mut uses = Vec::new();
         for (index, probe) in recorded.iter().chain(&requests).enumerate() {
-            let is_recorded = index < recorded.len();
-            let from_locations = from_each_location(probe, &locations);
-            let Some(allowed) = from_locations.iter().find(|probe| lost.allows(operation, probe)) else {
+            let Some((allowed, is_from_elsewhere)) = self.allowed_form(operation, probe, &locations) else {
                 continue;
             };
+
+            // The client keeps its session in a failover, but not its network.
+            let mut request = probe.clone();
+            request.conditions.extend(
+                allowed
+                    .conditions
+                    .iter()
+                    .filter(|(key, _)| lost.knows(key, Route::Direct) && !is_network_key(key))
+                    .map(|(key, value)| (key.clone(), value.clone())),
+            );
+            let from_locations = from_each_location(&request, &locations);
+
             // Decide it in each surviving Region, but do not trust an Allow that rests on an assumed policy.
-            let decide = |side| match self.decide(side, operation, &from_locations) {
-                Decision::Allowed if self.assumes_policy(side, operation, allowed, is_recorded) => {
-                    Decision::Undecided(Doubt::Principal)
+            let decide = |side| {
+                let mut decision = self.decide(side, operation, &from_locations);
+                if is_from_elsewhere && decision != Decision::Allowed {
+                    decision = self.decide_from_elsewhere(side, operation, &from_locations).unwrap_or(decision);
                 }
-                decision => decision,
+                let is_recorded = index < recorded.len();
+                if decision != Decision::Denied && self.assumes_policy(side, operation, &allowed, is_recorded) {
+                    decision = decision.with_doubt(Doubt::Principal);
+                }
+                decision
             };
             let decisions = self.surviving_sides.iter().map(decide).collect();
-            uses.push(Use { operations, probe: allowed.clone(), is_for_any_name, is_catch_all: false, decisions });
+            let is_catch_all = false;
+            uses.push(Use { operations, probe: allowed, is_for_any_name, is_catch_all, is_from_elsewhere, decisions });
         }
 
-        // Recorded calls omit their session policies. That doubt replaces any other, because nothing dispels it.
+        // Recorded calls omit their session policies. Nothing dispels that doubt.
         if !uses.is_empty() && self.calls.is_some_and(|calls| calls.with_session_policy.has(operation)) {
-            doubt = Some(Doubt::SessionPolicy);
+            doubts.insert(0, Doubt::SessionPolicy);
         }
-        uses.extend(doubt.map(|doubt| self.catch_all(operations, doubt)));
+        uses.extend(doubts.into_iter().map(|doubt| self.catch_all(operations, doubt)));
         uses
+    }
+
+    /// Returns a request with a location from which the lost Region allows it, and whether that location contradicts the
+    /// client context. Such a request is still a use, because a principal may have clients that the context omits.
+    fn allowed_form(&self, operation: GrantOperation, request: &Probe, locations: &[Probe]) -> Option<(Probe, bool)> {
+        let lost = &self.lost;
+        let anywhere = from_each_location(request, locations);
+        let is_allowed = |probe: &Probe| lost.allows(operation, probe);
+        if let Some(probe) = anywhere.iter().map(|probe| lost.locate(probe.clone())).find(is_allowed) {
+            return Some((probe, false));
+        }
+
+        let may_be_elsewhere = lost.route(request) == Route::Direct && lost.regional.site.clients.routes().len() > 1;
+        if may_be_elsewhere { anywhere.into_iter().find(is_allowed).map(|probe| (probe, true)) } else { None }
     }
 
     /// Returns a catch-all for each unevaluated policy. Such a policy matters only if the key `delegates`, and if the
@@ -225,11 +269,18 @@ impl Comparison<'_> {
             if self.dispels(&doubt, side, operations.first()) {
                 Decision::Allowed
             } else {
-                Decision::Undecided(doubt.clone())
+                Decision::Undecided(vec![doubt.clone()])
             }
         };
         let decisions = self.surviving_sides.iter().map(decide).collect();
-        Use { operations, probe: Probe::default(), is_for_any_name: true, is_catch_all: true, decisions }
+        Use {
+            operations,
+            probe: Probe::default(),
+            is_for_any_name: true,
+            is_catch_all: true,
+            is_from_elsewhere: false,
+            decisions,
+        }
     }
 
     /// Decides a request in a surviving Region. `from_locations` has that request from every location.
@@ -242,16 +293,42 @@ impl Comparison<'_> {
         let allowed_count = from_locations.iter().filter(is_allowed).count();
         if allowed_count == 0 {
             let doubt = from_locations.iter().find_map(|probe| self.doubt_about_resource(side, operation, probe));
-            return doubt.map_or(Decision::Denied, Decision::Undecided);
+            return doubt.map_or(Decision::Denied, |doubt| Decision::Undecided(vec![doubt]));
         }
 
         // If only some locations are allowed, the outcome depends on where the client runs after the failover.
-        match location_key(side, operation) {
-            Some(key) if allowed_count < from_locations.len() => Decision::Undecided(Doubt::Location(key.to_owned())),
-            _ => self
-                .doubt_about_bucket(side, operation, &from_locations[0])
-                .map_or(Decision::Allowed, Decision::Undecided),
+        let mut doubts = Vec::new();
+        if allowed_count < from_locations.len() {
+            let route = side.route(&from_locations[0]);
+            let keys = side.statements_for(operation).flat_map(location_keys).filter(|key| !side.knows(key, route));
+            doubts.extend(keys.min_by_key(|key| !is_vpc_key(key)).map(|key| Doubt::Location(key.to_owned())));
         }
+        doubts.extend(self.doubt_about_bucket(side, operation, &from_locations[0]));
+        if doubts.is_empty() { Decision::Allowed } else { Decision::Undecided(doubts) }
+    }
+
+    /// Decides a request of a client that the context does not describe. Returns `None` if no location is allowed.
+    fn decide_from_elsewhere(
+        &self,
+        side: &Side<'_>,
+        operation: GrantOperation,
+        anywhere: &[Probe],
+    ) -> Option<Decision> {
+        let is_allowed = |probe: &Probe| side.allows(operation, &side.moved_probe(probe, &self.lost));
+        if self.lacks_identity(side) || !anywhere.iter().any(is_allowed) {
+            return None;
+        }
+
+        // A client that needs no VPC, such as one in an office, stays where it is.
+        let is_outside = |probe: &&Probe| probe.conditions.keys().all(|key| !is_vpc_key(key));
+        let mut origins =
+            anywhere.iter().filter(is_outside).filter(|probe| self.lost.allows(operation, probe)).peekable();
+        if origins.peek().is_some() && origins.all(is_allowed) {
+            return Some(Decision::Allowed);
+        }
+
+        let key = side.statements_for(operation).flat_map(location_keys).min_by_key(|key| !is_vpc_key(key));
+        Some(key.map_or(Decision::Allowed, |key| Decision::Undecided(vec![Doubt::Elsewhere(key.to_owned())])))
     }
 
     /// Returns a doubt if `side` allows a request for the lost Region's bucket, and for no other. That bucket is lost
@@ -293,7 +370,7 @@ impl Comparison<'_> {
     fn doubt_about_resource(&self, side: &Side<'_>, operation: GrantOperation, probe: &Probe) -> Option<Doubt> {
         let lost = &self.lost;
         let account = side.regional.key.account.to_string();
-        for (rule, _) in side.rules_for(operation) {
+        for rule in side.rules_naming_resources().filter(|rule| rule.operations.has(operation)) {
             // Make the request name the resources that this rule names.
             let mut renamed = side.equivalent_probe(probe, lost);
             let mut doubt = None;
@@ -328,14 +405,14 @@ impl Comparison<'_> {
         }
 
         // Whether the key's policy or a grant allows the principal itself, and not just its account.
-        let key_names_principal = |side: &Side<'_>| {
-            let allow = side.strongest_allow(Layer::Key, operation, &side.equivalent_probe(probe, &self.lost));
-            allow.is_some_and(|(_, named)| named > PrincipalMatch::Account)
+        let key_names_principal = |side: &Side<'_>, probe: &Probe| {
+            side.strongest_allow(Layer::Key, operation, probe).is_some_and(|(_, named)| named > PrincipalMatch::Account)
         };
         // The assumption matters only if there is evidence, beyond the same assumption, that the lost key is used.
-        let is_real_use = is_recorded || self.lost.actor.policies == Policies::Known || key_names_principal(&self.lost);
+        let lost = &self.lost;
+        let is_real_use = is_recorded || lost.actor.policies == Policies::Known || key_names_principal(lost, probe);
         // A key that names the principal needs no identity policy, except across accounts, where both must allow.
-        is_real_use && (side.is_cross_account() || !key_names_principal(side))
+        is_real_use && (side.is_cross_account() || !key_names_principal(side, &side.equivalent_probe(probe, lost)))
     }
 
     /// Returns whether a doubt is irrelevant on `side`, because that side allows every request that the lost one does.
@@ -364,24 +441,28 @@ impl Comparison<'_> {
         let lost = &self.lost;
         // A service is the same principal even if its name, which can contain the Region, differs.
         let is_same_principal = lost.actor.id == side.actor.id || side.actor.is_service();
-        let sees_same_values = is_same_principal
-            && location_key(side, operation).is_none()
-            && lost.tested_properties() == side.tested_properties();
-        if !sees_same_values {
+        if !is_same_principal || lost.tested_properties() != side.tested_properties() {
             return false;
         }
 
-        // Compare the rules, both written for the surviving Region.
-        let lost_rules = terms_in(lost, operation, side.region());
-        let surviving_rules = terms_in(side, operation, side.region());
-        let keeps_every_allow = lost_rules.difference(&surviving_rules).all(|rule| rule.is_deny);
-        let adds_no_deny = surviving_rules.difference(&lost_rules).all(|rule| !rule.is_deny);
-        keeps_every_allow && adds_no_deny
+        // Compare the rules, both written for the surviving Region, and without what the client context decides.
+        side.regional.site.clients.routes().iter().all(|&route| {
+            let mut open = side.statements_for(operation).filter(|rule| side.open_conditions(rule, route).is_some());
+            let has_unknown_location = open.any(|rule| {
+                location_keys(rule).any(|key| !side.knows(key, route) || rule.variables.iter().any(|name| name == key))
+            });
+
+            let lost_rules = terms_in(lost, operation, side.region(), route);
+            let surviving_rules = terms_in(side, operation, side.region(), route);
+            let keeps_every_allow = lost_rules.difference(&surviving_rules).all(|rule| rule.is_deny);
+            let adds_no_deny = surviving_rules.difference(&lost_rules).all(|rule| !rule.is_deny);
+            !has_unknown_location && keeps_every_allow && adds_no_deny
+        })
     }
 }
 
 /// Returns one copy of a probe for each location, with that location's conditions.
-fn from_each_location(probe: &Probe, locations: &[Probe]) -> Vec<Probe> {
+pub(crate) fn from_each_location(probe: &Probe, locations: &[Probe]) -> Vec<Probe> {
     Vec::from_iter(locations.iter().map(|location| {
         let mut probe = probe.clone();
         probe.conditions.extend(location.conditions.clone());
@@ -391,22 +472,24 @@ fn from_each_location(probe: &Probe, locations: &[Probe]) -> Vec<Probe> {
 
 /// Returns whether a side allows the simplest request, and no rule reads a value in which requests can differ.
 fn allows_every_request(side: &Side<'_>, operation: GrantOperation) -> bool {
-    !side.condition_keys(operation).any(|key| is_variable(side, key)) && side.allows(operation, &Probe::default())
+    !side.condition_keys(operation).any(|key| side.is_variable(key)) && side.allows(operation, &Probe::default())
 }
 
-/// Returns a condition key of a side's rules whose value depends on where the client runs.
-fn location_key<'a>(side: &'a Side<'_>, operation: GrantOperation) -> Option<&'a str> {
-    side.condition_keys(operation).find(|key| value_source(key) == ValueSource::ClientLocation)
+/// Returns the condition keys of a rule whose values depend on where the client runs.
+pub(crate) fn location_keys(rule: &Rule) -> impl Iterator<Item = &str> {
+    let tested = rule.conditions.iter().filter(|condition| tests_location(condition)).map(|condition| &condition.key);
+    let is_location = |key: &&String| matches!(value_source(key), ValueSource::ClientLocation | ValueSource::Workload);
+    tested.chain(rule.variables.iter().filter(is_location)).map(String::as_str)
 }
 
-/// Returns a side's rules as they would be written for `region`.
-fn terms_in(side: &Side<'_>, operation: GrantOperation, region: &Region) -> BTreeSet<RuleTerms> {
-    let rules = side.rules_for(operation).map(|(rule, named)| {
-        let mut conditions = rule.conditions.clone();
+/// Returns a side's rules for the requests on a route, as they would be written for `region`.
+fn terms_in(side: &Side<'_>, operation: GrantOperation, region: &Region, route: Route) -> BTreeSet<RuleTerms> {
+    let rules = side.rules_for(operation).filter_map(|(rule, named)| {
+        let mut conditions = Vec::from_iter(side.open_conditions(rule, route)?.into_iter().cloned());
         for value in conditions.iter_mut().flat_map(|condition| &mut condition.values) {
             *value = translate(value, side.region(), region);
         }
-        RuleTerms { layer: rule.layer, is_deny: rule.is_deny, named, conditions }
+        Some(RuleTerms { layer: rule.layer, is_deny: rule.is_deny, named, conditions })
     });
     rules.collect()
 }

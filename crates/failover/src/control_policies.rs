@@ -49,7 +49,13 @@ impl ControlRules {
 
         let mut by_position = BTreeMap::new();
         for (account, units) in &organization.members {
-            by_position.entry((units, organization.policies_on(*account))).or_insert(*account);
+            // No policy applies to the management account, and one that names an account may treat it differently.
+            let numbers = organization.policies_on(*account);
+            let id = account.to_string();
+            let mut policies = numbers.iter().filter_map(|number| organization.policies.get(*number));
+            let is_special =
+                *account == organization.management_account || policies.any(|it| it.document.text().contains(&id));
+            by_position.entry((units, numbers, is_special.then_some(id))).or_insert(*account);
         }
         Self { rules: rules.collect(), sample_members: by_position.into_values().collect() }
     }
@@ -58,11 +64,6 @@ impl ControlRules {
     pub(crate) fn of(&self, layer: Layer, numbers: impl IntoIterator<Item = usize>) -> impl Iterator<Item = &Rc<Rule>> {
         let rules = numbers.into_iter().filter_map(|number| self.rules.get(number)).flatten();
         rules.filter(move |rule| rule.layer == layer)
-    }
-
-    /// Returns all rules of the service control policies.
-    pub(crate) fn of_services(&self) -> impl Iterator<Item = &Rc<Rule>> {
-        self.rules.iter().flatten().filter(|rule| rule.layer == Layer::ServiceControl)
     }
 }
 

@@ -2,15 +2,17 @@
 //!
 //! These services decrypt the original, and encrypt the copy under the key that its settings name. A surviving key is
 //! therefore useless to a copy under another key, and two single-Region keys can be a correct design. No file shows what
-//! else a key encrypts, so this module only adds warnings and changes advice. It never changes a status.
+//! else a key encrypts, so a copy never excuses a failure. But one whose key is in another Region than the copy
+//! cannot be made, and breaks.
 
 use std::collections::BTreeMap;
 
+use keyrum_state::KeyRef;
 use keyrum_types::text::shell_quote;
 use keyrum_types::{AliasName, Arn, Region, resource_of};
 
 use crate::findings::{Diagnosis, Fix, without_key};
-use crate::footnotes::Footnotes;
+use crate::footnotes::{Flag, Footnotes};
 use crate::kind::Kind;
 use crate::notes::DataCopy;
 use crate::outage_check::OutageCheck;
@@ -23,11 +25,13 @@ const SCOPE_NOTE: &str =
 /// The most copies that one finding describes.
 const DESCRIBED_MAX: usize = 2;
 
-/// Adds the warnings and the advice for the copies from and to the lost Region.
+/// Adds the findings, the warnings and the advice for the copies from and to the lost Region.
 pub(crate) fn examine(copies: &[&DataCopy], check: &OutageCheck<'_>, outage: &mut Outage, notes: &mut Footnotes) {
     notes.sentences.extend((!copies.is_empty()).then(|| SCOPE_NOTE.to_owned()));
     let Outage { lost, keys, findings, warnings, .. } = outage;
 
+    // The indexes of the findings about impossible copies, by the ARN of the original's key.
+    let mut impossible = BTreeMap::<String, Vec<usize>>::new();
     let mut sentences_by_key = BTreeMap::<&str, Vec<String>>::new();
     for copy in copies {
         let DataCopy { resource, key, target_key, .. } = copy;
@@ -42,13 +46,21 @@ pub(crate) fn examine(copies: &[&DataCopy], check: &OutageCheck<'_>, outage: &mu
             let original = key.as_ref().and_then(|name| find_key(check.lost, keys, name));
             match wrong_key(copy, &to) {
                 Some(diagnosis) if original.is_some() || check.selection.includes_all_keys() => {
-                    warnings.extend(without_key(diagnosis, None).into_iter().map(|warning| Finding {
-                        status: Status::Unchecked,
+                    let is_impossible = diagnosis.kind == Kind::CopyKeyInOtherRegion;
+                    let about_copy = without_key(diagnosis, None).into_iter().map(|finding| Finding {
                         keys: original.iter().map(|key| key.arn.clone()).collect(),
                         resource: Some(resource.clone()),
                         source: copy.source.clone(),
-                        ..warning
-                    }));
+                        ..finding
+                    });
+                    if !is_impossible {
+                        warnings.extend(about_copy.map(|finding| Finding { status: Status::Unchecked, ..finding }));
+                    } else if !accept(copy, original, check, notes) {
+                        if let Some(key) = original {
+                            impossible.entry(key.arn.clone()).or_default().push(findings.len());
+                        }
+                        findings.extend(about_copy);
+                    }
                 }
                 Some(_) => {}
                 // A copy under the original's own ID does need the replica.
@@ -73,6 +85,29 @@ pub(crate) fn examine(copies: &[&DataCopy], check: &OutageCheck<'_>, outage: &mu
             advise(key, sentences, findings);
         }
     }
+    for key in keys {
+        if let Some(indexes) = impossible.remove(&key.arn) {
+            key.findings.extend(indexes);
+            key.survivors.clear();
+        }
+    }
+}
+
+/// Returns whether the user accepts that a copy breaks, by its own name or by the original's key, and records that.
+fn accept(copy: &DataCopy, original: Option<&KeyResult>, check: &OutageCheck<'_>, notes: &mut Footnotes) -> bool {
+    let is_accepted = |key: &&KeyResult| {
+        let stored = key.account.parse().ok().zip(key.key_id.parse().ok());
+        let stored = stored.and_then(|(account, id)| check.lost.state.key(KeyRef { account, id }));
+        stored.is_some_and(|key| check.selection.accepts_key(key))
+    };
+    if let Some(key) = original.filter(is_accepted) {
+        notes.accept(Flag::Key, &key.name);
+    } else if check.selection.accepts_name(&copy.resource) {
+        notes.accept(Flag::Gap, &copy.resource);
+    } else {
+        return false;
+    }
+    true
 }
 
 fn region_in(key: &str) -> Option<Region> {

@@ -11,15 +11,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_authz::{PrincipalKind, matches_wildcards};
-use keyrum_types::{GrantOperation, KeySpec};
+use keyrum_authz::matches_wildcards;
+use keyrum_types::GrantOperation;
 
+use crate::clients::Route;
 use crate::doubt::Doubt;
 use crate::probe::{Field, Probe};
 use crate::regional_values::translate;
 use crate::rule::{Condition, Rule};
 use crate::side::Side;
-use crate::value_source::{ValueSource, context_field, value_source};
+use crate::value_source::{ValueSource, context_field, tests_location, value_source};
 use crate::values::{OTHER, OTHER_ACCOUNT, OTHER_SPELLINGS, may_overlap_partly, parameter_values, values_to_try};
 
 /// The most combinations that are tried for one principal, key and operation.
@@ -37,7 +38,7 @@ pub(crate) struct Probes {
     /// one, which may be empty.
     pub(crate) locations: Vec<Probe>,
     /// Why the probes may miss a request that matters.
-    pub(crate) doubt: Option<Doubt>,
+    pub(crate) doubts: Vec<Doubt>,
 }
 
 /// The values of each field. `None` leaves the field out.
@@ -47,6 +48,7 @@ type Choices = BTreeMap<Field, BTreeSet<Option<String>>>;
 struct Derivation<'a> {
     /// The side in the lost Region. The probes are requests to it.
     lost: &'a Side<'a>,
+    survivors: &'a [Side<'a>],
     operation: GrantOperation,
     /// The accounts that fill a wildcard in an ARN.
     accounts: Vec<String>,
@@ -54,13 +56,14 @@ struct Derivation<'a> {
     /// The wildcard patterns that the rules compare with each field. Each new pattern is checked for overlaps with
     /// these, and [`Self::add_spellings`] reads them all at the end.
     patterns: BTreeMap<Field, BTreeSet<String>>,
+    /// The first number that a rule compares with each field. Values around one number cover all cases.
+    thresholds: BTreeMap<Field, String>,
     /// Each rule's *witness*, a probe built to meet its conditions. They replace the combinations if those are too
     /// many.
     witnesses: BTreeSet<Probe>,
     /// Whether a rule tests [`GRANT_IS_FOR_SERVICE`], which follows from [`Field::ViaService`].
     tests_grant_for_service: bool,
-    /// The latest doubt. One is enough to make the result uncertain, so each overwrites the previous one.
-    doubt: Option<Doubt>,
+    doubts: Vec<Doubt>,
 }
 
 /// Returns the probes for one operation.
@@ -78,13 +81,15 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
     // Gather each field's values from the rules of all sides, and combine them.
     let mut derivation = Derivation {
         lost,
+        survivors,
         operation,
         accounts,
         choices: Choices::new(),
         patterns: BTreeMap::new(),
+        thresholds: BTreeMap::new(),
         witnesses: BTreeSet::new(),
         tests_grant_for_service: false,
-        doubt: None,
+        doubts: Vec::new(),
     };
     for side in sides() {
         for (rule, _) in side.rules_for(operation) {
@@ -94,39 +99,26 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
     derivation.finish()
 }
 
-/// Returns whether the condition key `key`, in lowercase, can have different values in the principal's requests.
-/// This is unrelated to a *policy variable*, the `${KEY}` in a policy's text.
-pub(crate) fn is_variable(side: &Side<'_>, key: &str) -> bool {
-    match value_source(key) {
-        // The authorizer supplies these, but a role's `aws:userid` ends with a session name that the caller chooses.
-        ValueSource::Authorizer => key == "aws:userid" && side.actor.kind == PrincipalKind::AssumedRole,
-        ValueSource::PrincipalTag => side.actor.may_tag_sessions,
-        // A service principal belongs to no organization.
-        ValueSource::Organization if side.actor.is_service() && key.starts_with("aws:principal") => false,
-        // An organization that Keyrum does not know may be any. So may the path of a member whose unit it does not
-        // know.
-        ValueSource::Organization => !side.knows_organization(key),
-        // Only symmetric encryption keys take an encryption context.
-        ValueSource::ContextPair | ValueSource::ContextPairNames => side.regional.key.spec == KeySpec::SymmetricDefault,
-        // The sender chooses all other values, or they depend on where it runs.
-        _ => true,
-    }
-}
-
 impl Derivation<'_> {
     /// Adds the values that a rule's conditions name, and the rule's witness.
     fn add_rule(&mut self, side: &Side<'_>, rule: &Rule) {
         // If a policy variable such as `${aws:userid}` varies, the rule compares with no fixed value that could be
         // tried.
-        if let Some(key) = rule.variables.iter().find(|key| is_variable(side, key)) {
-            self.doubt = Some(Doubt::Values(key.clone()));
+        for key in rule.variables.iter().filter(|key| side.is_variable(key)) {
+            self.add_doubt(Doubt::Values(key.clone()));
         }
 
         let mut witness = Probe::default();
-        for condition in rule.conditions.iter().filter(|condition| is_variable(side, &condition.key)) {
+        for condition in rule.conditions.iter().filter(|condition| side.is_variable(&condition.key)) {
             self.add_condition(side, condition, &mut witness);
         }
         self.witnesses.insert(witness);
+    }
+
+    fn add_doubt(&mut self, doubt: Doubt) {
+        if !self.doubts.contains(&doubt) {
+            self.doubts.push(doubt);
+        }
     }
 
     /// Adds the values that can decide one condition, according to the source of the value that it tests.
@@ -138,8 +130,13 @@ impl Derivation<'_> {
             // A request can choose these freely.
             ValueSource::ViaService => self.add_named_values(side, condition, Field::ViaService, witness),
             ValueSource::ContextPair => self.add_named_values(side, condition, context_field(condition), witness),
-            ValueSource::ClientLocation => {
-                self.add_named_values(side, condition, Field::Location(key.clone()), witness)
+            ValueSource::Workload if !tests_location(condition) => self.vary(own_field),
+            ValueSource::ClientLocation | ValueSource::Workload => {
+                // A call through a service has another location than the client's own.
+                if !side.actor.is_service() && side.knows(key, Route::Service) {
+                    self.vary(Field::ViaService);
+                }
+                self.add_named_values(side, condition, Field::Location(key.clone()), witness);
             }
             ValueSource::ClientSession | ValueSource::Organization | ValueSource::PrincipalTag => {
                 self.add_named_values(side, condition, own_field, witness);
@@ -179,7 +176,7 @@ impl Derivation<'_> {
             // accepts any session, as `AROA...:*` does.
             ValueSource::Authorizer => {
                 if !condition.values.iter().all(|value| value.ends_with(":*")) {
-                    self.doubt = Some(Doubt::Values(key.clone()));
+                    self.add_doubt(Doubt::Values(key.clone()));
                 }
             }
         }
@@ -282,13 +279,19 @@ impl Derivation<'_> {
     /// Remembers a condition's patterns, and records a doubt if some value could be decided differently from all that
     /// the probes have. That is so with ranges, `?` and partly overlapping patterns, such as `a*` and `*z`.
     fn record_patterns_and_doubt(&mut self, side: &Side<'_>, condition: &Condition, field: &Field) {
-        if is_presence_flag(condition) {
+        let is_known = |side: &Side<'_>| side.knows(&condition.key, Route::Direct);
+        if is_presence_flag(condition) || (is_known(self.lost) && self.survivors.iter().all(is_known)) {
             return;
         }
 
-        let is_range = ["numeric", "date", "ipaddress"].iter().any(|word| condition.operator_has(word));
-        let mut probes_suffice = !is_range;
+        let is_range = ["date", "ipaddress"].iter().any(|word| condition.operator_has(word));
+        let is_unreadable = condition.operator_has("numeric") && condition.values.is_empty();
+        let mut probes_suffice = !is_range && !is_unreadable;
         for written in written_values(side, condition, field) {
+            if condition.operator_has("numeric") {
+                let first = self.thresholds.entry(field.clone()).or_insert_with(|| written.clone());
+                probes_suffice &= *first == written && written.parse::<f64>().is_ok();
+            }
             if condition.has_wildcards() && written.contains(['*', '?']) {
                 let pattern = translate(&written, side.region(), self.lost.region());
                 let earlier = self.patterns.entry(field.clone()).or_default();
@@ -301,7 +304,7 @@ impl Derivation<'_> {
         }
 
         if !probes_suffice {
-            self.doubt = Some(match field {
+            self.add_doubt(match field {
                 Field::Location(key) => Doubt::Location(key.clone()),
                 _ => Doubt::Values(condition.key.clone()),
             });
@@ -353,18 +356,18 @@ impl Derivation<'_> {
             Probes {
                 requests: combine(one_empty_probe(), &request_choices),
                 locations: combine(one_empty_probe(), &location_choices),
-                doubt: self.doubt,
+                doubts: self.doubts,
             }
         } else if location_choices.is_empty() {
             // Try only the witnesses. Each still needs the fields that a request cannot omit.
             let required =
                 Choices::from_iter(request_choices.into_iter().filter(|(_, values)| !values.contains(&None)));
             let requests = combine(Vec::from_iter(self.witnesses), &required);
-            Probes { requests, locations: one_empty_probe(), doubt: Some(Doubt::Combinations) }
+            Probes { requests, locations: one_empty_probe(), doubts: vec![Doubt::Combinations] }
         } else {
             // A rule tests the location. Witnesses have none, so one could be denied only for that reason. Try no
             // request at all, and leave only the doubt.
-            Probes { requests: Vec::new(), locations: one_empty_probe(), doubt: Some(Doubt::Combinations) }
+            Probes { requests: Vec::new(), locations: one_empty_probe(), doubts: vec![Doubt::Combinations] }
         };
         probes.requests.retain(Probe::is_possible);
         // The authorizer derives this value too, but only when it knows the operation. `Side::inspect` does not.

@@ -8,6 +8,8 @@ use crate::managed_policies::UnevaluatedPolicy;
 pub(crate) enum Doubt {
     /// The value depends on where the client runs.
     Location(String),
+    /// The request comes from another location than the client context has, so its new one is unknown.
+    Elsewhere(String),
     /// The probes may lack a value that matters.
     Values(String),
     /// An Allow has a condition that no probe meets, although a real request might.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_authz::matches_wildcards;
 use keyrum_types::text::{count, shell_quote};
 
 use crate::notes::Gap;
@@ -60,12 +61,19 @@ impl Footnotes {
                 notes.deferred.insert(gap.name.clone());
             }
         }
-
-        for selector in &selection.closed_gaps {
-            let name = shell_quote(selector);
-            notes.sentences.insert(format!("Warning: --accept-gap {name} has no effect, because that is not a gap."));
-        }
         notes
+    }
+
+    /// Warns about each selector of `--accept-gap` that is no gap, and that has accepted nothing.
+    pub(crate) fn warn_about_closed_gaps(&mut self, selection: &Selection) {
+        let accepted = self.accepted.get(&Flag::Gap);
+        for selector in &selection.closed_gaps {
+            if !accepted.into_iter().flatten().any(|name| matches_wildcards(selector, name)) {
+                let name = shell_quote(selector);
+                self.sentences
+                    .insert(format!("Warning: --accept-gap {name} has no effect, because that is not a gap."));
+            }
+        }
     }
 
     pub(crate) fn accept(&mut self, flag: Flag, name: &str) {

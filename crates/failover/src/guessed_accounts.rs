@@ -42,7 +42,7 @@ fn keys_by_principal(sites: &[Site<'_>]) -> BTreeMap<String, BTreeSet<String>> {
         for key in site.state.all_keys() {
             let owner = key.account.to_string();
             let admits_others = |rule: &Rule| {
-                !rule.is_deny && !(rule.operations & Operations::key_uses()).is_empty() && !is_limited_to(rule, &owner)
+                !rule.is_deny && !(rule.operations & Operations::examined()).is_empty() && !is_limited_to(rule, &owner)
             };
             for name in RegionalKey::new(site, key).principals(admits_others) {
                 admitted.entry(name).or_default().insert(key.id.to_string());

@@ -19,13 +19,13 @@
 //! the class. A principal's classes do not overlap, and GetPublicKey is always alone in its class.
 
 mod failures;
+mod guardrails;
 mod summary;
 mod unknown_values;
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
-use keyrum_authz::PrincipalKind;
 use keyrum_service::check_state;
 use keyrum_state::{Key, grant_operations_for};
 use keyrum_types::{GrantOperation, Region};
@@ -41,9 +41,10 @@ use crate::gaps::{self, KeyGaps, KeyUse};
 use crate::notes::Gap;
 use crate::operations::Operations;
 use crate::outage_check::OutageCheck;
+use crate::policy_names::names_of;
 use crate::regional_key::RegionalKey;
 use crate::regional_values::translate;
-use crate::report::{Cause, KeyResult};
+use crate::report::{Cause, KeyResult, Place};
 use crate::side::Side;
 use crate::site::Actor;
 use crate::unseen_callers::unproven;
@@ -112,24 +113,12 @@ impl<'s> KeyCheck<'s> {
 
         let regions = Vec::from_iter(survivors.iter().map(|survivor| survivor.regional.region()));
         let gaps = outage.gaps.of_key(&lost, &regions, outage.to, outage.selection);
-        Self { outage, cohorts, lost, survivors, unreachable_region, gaps, operations }.for_operations(operations)
-    }
 
-    /// Returns the check of other operations on the same key.
-    pub(crate) fn for_operations(mut self, operations: Operations) -> Self {
-        let key = self.lost.key;
         // A key that is already unusable, such as a disabled one, counts as having no uses, not even GetPublicKey.
-        let is_usable = check_state(self.lost.site.state, key).is_ok();
-        let possible = grant_operations_for(key.spec, key.usage).into_iter().filter(|_| is_usable);
-        self.operations = Operations::from_iter(possible) & operations;
-        for survivor in &mut self.survivors {
-            survivor.standby_candidates.take();
-        }
-        self
-    }
-
-    pub(crate) fn has_survivors(&self) -> bool {
-        !self.survivors.is_empty()
+        let is_usable = check_state(outage.lost.state, key).is_ok();
+        let possible = Operations::from_iter(grant_operations_for(key.spec, key.usage));
+        let operations = if is_usable { possible & operations } else { Operations::default() };
+        Self { outage, cohorts, lost, survivors, unreachable_region, gaps, operations }
     }
 
     /// Records the key's findings and notes, and returns its entry in the report.
@@ -158,7 +147,12 @@ impl<'s> KeyCheck<'s> {
         let mut named = self.lost.principals(|_| true);
         named.extend(survivors().flat_map(|regional| regional.principals(|rule| rule.is_deny)));
         named.extend(self.outage.calls.other_callers(&self.lost.arn));
-        self.representatives(&keys, named)
+
+        let mut all = self.representatives(&keys, named);
+        let mut unnamed = Vec::from_iter(all.iter().filter_map(|it| self.unnamed_role_beside(&it.actor)));
+        unnamed.retain(|role| all.iter().all(|other| other.actor.id != role.id));
+        all.extend(unnamed.into_iter().map(Representative::alone));
+        all
     }
 
     /// Returns the declared principals that may be able to use the first of `keys`, and the undeclared ones among
@@ -222,7 +216,7 @@ impl<'s> KeyCheck<'s> {
                 notes.insert(format!("The bucket {standby} is assumed to take over from {bucket}."));
             }
         }
-        let is_other_account = |side: &Side<'_>| side.actor.kind == PrincipalKind::Root && side.is_cross_account();
+        let is_other_account = |side: &Side<'_>| side.actor.stands_for_account() && side.is_cross_account();
         if principals.iter().any(|principal| is_other_account(&principal.comparison.lost)) {
             notes.insert(OTHER_ACCOUNTS_NOTE.to_owned());
         }
@@ -268,6 +262,7 @@ impl<'s> KeyCheck<'s> {
         self.add_failures(&attempts, best, &mut record);
         self.add_failures_under_any_policy(&mut record);
         self.add_unseen_callers(best, &mut record);
+        self.add_total_denial(principals, &mut record);
         let has_gap = self.add_gaps(is_in_use, &mut record);
         // A key that awaits its first import has no uses yet, but each Region will need its own import.
         match not_imported(&self.lost) {
@@ -330,9 +325,15 @@ impl<'s> KeyCheck<'s> {
             }
 
             let survivor = best.map(|survivor| &survivor.regional);
-            let diagnosis = unseen_callers(&self.lost, survivor, &unproven, &root.label(key.account));
+            let diagnosis = unseen_callers(&self.lost, survivor, &unproven);
             if let Some(gap) = self.unknown_value_behind(&diagnosis, None) {
                 self.add_gap(gap, record);
+                continue;
+            }
+
+            let denies = Vec::from_iter(unproven.denies.iter().map(|(_, deny)| &deny.place));
+            let places = if denies.is_empty() { vec![&unproven.allow.place] } else { denies };
+            if self.accept_policies(&places, record) {
                 continue;
             }
 
@@ -340,6 +341,22 @@ impl<'s> KeyCheck<'s> {
             let failure = Failure { regional: &self.lost, actor: &root, peers: &[], operations, probe: None };
             record.finding_indexes.insert(record.findings.add((diagnosis, None), Remark::default(), &failure));
         }
+    }
+
+    /// Returns the name by which `--accept-gap` accepts what the policy at a place leaves undecided, if it does.
+    fn accepted_name(&self, place: &Place) -> Option<String> {
+        let selection = self.outage.selection;
+        if selection.gap_selectors.is_empty() {
+            return None;
+        }
+        names_of(self.lost.site.state, place).into_iter().find(|name| selection.accepts_name(name))
+    }
+
+    /// Returns whether the user accepts what some policies leave undecided, and records that.
+    fn accept_policies(&self, places: &[&Place], record: &mut Record<'_>) -> bool {
+        let names: Option<Vec<_>> = places.iter().map(|place| self.accepted_name(place)).collect();
+        names.iter().flatten().for_each(|name| record.accept(Flag::Gap, name));
+        names.is_some()
     }
 
     /// Records the gaps that may hide a failure, unless the key is broken anyway. Returns whether there are any.

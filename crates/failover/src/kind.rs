@@ -41,6 +41,9 @@ pub(crate) enum Kind {
 
     // Doubts.
     Location(String),
+    Elsewhere(String),
+    /// A control policy denies every use in the lost Region.
+    TotalDenial,
     Values(String),
     Unexercised(String),
     OtherResource(String),

@@ -24,6 +24,7 @@
 //! - Whatever a loader has skipped and could matter is unchecked too. See `notes` and `gaps`.
 
 mod attempt;
+mod clients;
 mod cohorts;
 mod compare;
 mod control_policies;
@@ -46,6 +47,7 @@ mod operations;
 mod origins;
 mod outage_check;
 mod placeholders;
+mod policy_names;
 mod probe;
 mod recorded;
 mod regional_key;
@@ -56,6 +58,7 @@ mod rule;
 mod selection;
 mod side;
 mod site;
+mod supposed_roles;
 mod table;
 mod test_report;
 mod text;
@@ -66,6 +69,7 @@ mod values;
 
 use std::collections::BTreeSet;
 
+use keyrum_server::client_context::ClientCondition;
 use keyrum_state::{Stacks, State};
 use keyrum_types::{Region, UnixMillis};
 
@@ -98,6 +102,8 @@ pub struct Cluster {
     pub calls: RecordedCalls,
     /// The gaps that the states do not record.
     pub gaps: Vec<Gap>,
+    /// Where the cluster takes its clients to be.
+    pub client_context: Vec<ClientCondition>,
     /// The system time at which requests are evaluated.
     pub now: UnixMillis,
 }
@@ -120,7 +126,10 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         match note {
             Note::Gap(gap) | Note::EmptyFile(gap) => loaded_gaps.push(gap.clone()),
             Note::DetachedPolicy(policy) => detached.push(policy.clone()),
-            Note::DataCopy(copy) => copies.push(copy),
+            Note::DataCopy(copy) => {
+                copies.push(copy);
+                resources.push(&copy.resource);
+            }
             Note::PossibleGap { name } => resources.push(name),
             Note::ListedPolicies(policies) => listed.push(policies),
             Note::PredictedPolicies => caveat = Some(footnotes::PREDICTED_POLICIES.to_owned()),
@@ -137,8 +146,10 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     // Resolve what to check.
     let lost_regions = request.lost_regions(&cluster.regions, &loaded_gaps)?;
     let interner = Interner::default();
-    let sites = Vec::from_iter(states.iter().map(|state| Site::new(state, cluster.now, &interner)));
-    let widened_sites = Vec::from_iter(widened.states.iter().map(|state| Site::new(state, cluster.now, &interner)));
+    let context = if request.client_context.is_empty() { &cluster.client_context } else { &request.client_context };
+    let site = |state| Site::new(state, cluster.now, context, &interner);
+    let sites = Vec::from_iter(states.iter().map(site));
+    let widened_sites = Vec::from_iter(widened.states.iter().map(site));
     let site_of = |region: &Region| sites.iter().find(|site| site.region() == region);
 
     loaded_gaps.extend(guessed_accounts::gaps(&loader_notes, &sites));
@@ -176,7 +187,6 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
             calls: &cluster.calls,
             gaps: &gaps,
             placeholders: &placeholders,
-            warns_about_grants: request.operations.is_empty(),
         };
         let mut outage = outage_check.run(&mut notes);
         outage_check.add_widened_failures(&widened_sites, &widened.placeholders, &mut outage);
@@ -199,6 +209,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         notes.sentences.extend(caveat);
     }
     notes.sentences.extend(cluster.calls.gap.clone());
+    notes.warn_about_closed_gaps(&selection);
     let needed_but_down = cluster.unreachable.iter().filter(|down| unusable.contains(&down.region));
     let mut report = Report {
         result: Status::Ok,

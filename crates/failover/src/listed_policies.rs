@@ -12,7 +12,7 @@ use crate::kind::Kind;
 use crate::notes::ListedPolicies;
 use crate::outage_check::OutageCheck;
 use crate::report::{Cause, Finding, Outage, Place, Status};
-use crate::site::{Actor, Site, label};
+use crate::site::{Actor, label};
 use crate::text::full_list;
 
 /// A role, with the listed policies that it is checked without.
@@ -50,7 +50,7 @@ fn check_without(removals: &[Removal<'_>], check: &OutageCheck<'_>) -> Vec<Findi
     }
 
     let states = Vec::from_iter(check.survivors.iter().chain([&check.lost]).map(|site| without(site.state, removals)));
-    let sites = Vec::from_iter(states.iter().map(|state| Site::new(state, check.lost.now, check.lost.interner)));
+    let sites = Vec::from_iter(states.iter().map(|state| check.lost.of_state(state)));
     let selection = check.selection.narrowed_to(removals.iter().map(|(actor, _)| &actor.name));
     let outage = selection.and_then(|selection| check.repeat_in(&sites, check.placeholders, &selection));
     let findings = outage.map_or_default(|outage| outage.findings);

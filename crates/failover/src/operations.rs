@@ -12,12 +12,12 @@ pub(crate) struct Operations(u32);
 const _: () = assert!(GrantOperation::ALL.len() <= u32::BITS as usize);
 
 impl Operations {
-    /// Returns the actions that decide the result by default.
+    /// Returns the cryptographic actions.
     pub(crate) fn key_uses() -> Self {
         keyrum_authz::key_uses().collect()
     }
 
-    /// Returns all actions that the check can examine.
+    /// Returns all actions that the check examines by default.
     pub(crate) fn examined() -> Self {
         Self(Self::key_uses().0 | Self::only(GrantOperation::CreateGrant).0)
     }

@@ -2,9 +2,9 @@
 //!
 //! All keys share one list of findings, so that a policy which breaks ten keys is reported once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use keyrum_types::{GrantOperation, Region};
+use keyrum_types::Region;
 
 use crate::cohorts::{Cohorts, Treatment};
 use crate::compare::Cache;
@@ -12,16 +12,11 @@ use crate::findings::Findings;
 use crate::footnotes::Footnotes;
 use crate::gaps::Gaps;
 use crate::key_check::KeyCheck;
-use crate::operations::Operations;
 use crate::placeholders::Placeholders;
 use crate::recorded::RecordedCalls;
 use crate::report::{Finding, Outage, Status};
 use crate::selection::Selection;
 use crate::site::{Actor, Site};
-
-/// Source: AWS KMS Developer Guide, "Grants in AWS KMS".
-const CREATE_GRANT_NOTE: &str =
-    "Services such as EBS and RDS need CreateGrant. It affects the result only with --operation CreateGrant.";
 
 /// The check of one lost Region.
 pub(crate) struct OutageCheck<'s> {
@@ -36,8 +31,6 @@ pub(crate) struct OutageCheck<'s> {
     pub(crate) calls: &'s RecordedCalls,
     pub(crate) gaps: &'s Gaps<'s>,
     pub(crate) placeholders: &'s Placeholders,
-    /// Whether CreateGrant is checked too, for warnings.
-    pub(crate) warns_about_grants: bool,
 }
 
 impl OutageCheck<'_> {
@@ -48,31 +41,17 @@ impl OutageCheck<'_> {
         let cohorts =
             if selected.is_empty() { Cohorts::default() } else { Cohorts::new(&sites, |actor| self.treatment(actor)) };
 
-        // A cache holds the results for one set of operations.
         let mut cache = Cache::default();
-        let mut grant_cache = Cache::default();
-
         let mut findings = Findings::default();
-        let mut warnings = Findings::default();
         let mut keys = Vec::new();
         for key in selected {
             let check = KeyCheck::new(self, &cohorts, key, self.selection.operations);
             keys.push(check.run(&mut cache, &mut findings, notes));
-
-            if self.warns_about_grants && check.has_survivors() {
-                let check = check.for_operations(Operations::only(GrantOperation::CreateGrant));
-                check.run(&mut grant_cache, &mut warnings, &mut Footnotes::default());
-            }
-        }
-
-        let findings = findings.finish(self.lost.interner);
-        let warnings = further_warnings(warnings.finish(self.lost.interner), &findings);
-        if !warnings.is_empty() {
-            notes.sentences.insert(CREATE_GRANT_NOTE.to_owned());
         }
 
         // `Report::conclude` fills in the summary.
-        Outage { lost: self.lost.region().clone(), summary: String::new(), keys, findings, warnings }
+        let findings = findings.finish(self.lost.interner);
+        Outage { lost: self.lost.region().clone(), summary: String::new(), keys, findings, warnings: Vec::new() }
     }
 
     /// Repeats the check in changed copies of the Regions. Returns `None` if the lost Region is not among them.
@@ -92,7 +71,6 @@ impl OutageCheck<'_> {
             calls: self.calls,
             gaps: self.gaps,
             placeholders,
-            warns_about_grants: false,
         };
         Some(check.run(&mut Footnotes::default()))
     }
@@ -151,15 +129,4 @@ impl OutageCheck<'_> {
             Treatment::Unselected
         }
     }
-}
-
-/// Returns those warnings about a principal's access that the fix of a finding does not remove.
-fn further_warnings(mut warnings: Vec<Finding>, findings: &[Finding]) -> Vec<Finding> {
-    let known = BTreeSet::from_iter(findings.iter().map(|finding| (&finding.place, &finding.reason, &finding.fix)));
-    warnings.retain(|warning| {
-        warning.cause.is_about_access()
-            && !warning.principals.is_empty()
-            && !known.contains(&(&warning.place, &warning.reason, &warning.fix))
-    });
-    warnings
 }

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use keyrum_state::{Group, IamSettings, Identity, PolicyArn, Role, SESSION_SECONDS_MIN, State, StoredPolicy, User};
+use keyrum_state::{Group, IamSettings, Identity, PolicyArn, Role, State, StoredPolicy, User};
 use keyrum_types::{AccountId, PrincipalName, UnixMillis};
 
 use crate::findings::Remark;
@@ -22,18 +22,12 @@ use crate::managed_policies::UnevaluatedPolicy;
 use crate::notes::DetachedPolicy;
 use crate::report::Place;
 use crate::rule::{Layer, Rule};
-
-/// The real role's tags are unknown. This trust policy makes the check try any, as it does for session tags.
-const TRUST: &str = r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"*"},"Action":"sts:TagSession"}}"#;
+use crate::supposed_roles::{ASSUMED_POLICY, new_role};
 
 const DETACHED_REMARK: &str = "No file defines that principal, so its other policies were not seen.";
 
 const DENIED_REMARK: &str = "No file defines that principal, so its other policies were assumed to allow this. If they do \
                              not, use --accept-principal with its name.";
-
-/// The name and the document of the policy that stands for a principal's unknown Allows.
-const ASSUMED_POLICY: (&str, &str) =
-    ("assumed-by-keyrum", r#"{"Statement":{"Effect":"Allow","Action":"kms:*","Resource":"*"}}"#);
 
 const UNUSED_REMARK: &str = "A placeholder holder-of-POLICY or member-of-GROUP stands for permissions that nobody has \
                              here. If nobody needs them, use --accept-principal with its name.";
@@ -251,22 +245,6 @@ fn new_holder(arn: &str, number: usize) -> Option<Identity> {
             iam: IamSettings::default(),
         })),
         _ => None,
-    }
-}
-
-fn new_role(account: AccountId, path: &str, name: &str, number: usize) -> Role {
-    Role {
-        account,
-        path: path.to_owned(),
-        name: name.to_owned(),
-        id: format!("AROAUNUSED{number:011}"),
-        created: UnixMillis(0),
-        tags: BTreeMap::new(),
-        trust: TRUST.into(),
-        policies: BTreeMap::new(),
-        boundary: None,
-        session_seconds_max: SESSION_SECONDS_MIN,
-        iam: IamSettings::default(),
     }
 }
 

@@ -3,17 +3,21 @@
 //! A key's rules show which principals to check. For example, a key policy that names `role/orders`, and tests
 //! `kms:CallerAccount` for `444455556666`, yields that role, that account's root user and the owner's root user.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
 use std::rc::Rc;
 
 use keyrum_authz::{NamedPrincipal, PrincipalMatch, default_policy, match_grant_principal};
-use keyrum_state::{Caller, GrantPrincipal, Key};
-use keyrum_types::{AccountId, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, key_arn};
+use keyrum_state::{Caller, GrantPrincipal, Key, grantee_names};
+use keyrum_types::{AccountId, GrantId, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, key_arn};
 
 use crate::report::Place;
 use crate::rule::{Body, Layer, Rule};
 use crate::site::{Actor, Policies, Site};
 use crate::values::{OTHER_ACCOUNT, matching_text};
+
+/// The names in an encryption context whose values identify a volume or a database.
+pub(crate) const RESOURCE_IDS: [&str; 3] = ["aws:ebs:id", "aws:rds:db-id", "aws:rds:dbc-id"];
 
 /// A key in one Region: a primary key, a replica or a single-Region key.
 pub(crate) struct RegionalKey<'s> {
@@ -26,6 +30,13 @@ pub(crate) struct RegionalKey<'s> {
     /// resources.
     pub(crate) rules: Vec<Rc<Rule>>,
     pub(crate) kind: KeyKind,
+    /// The positions of the grants in `rules`.
+    grants: Range<usize>,
+    /// Those positions by the grantee's stored name, because a key can have 50,000 grants.
+    grants_by_grantee: HashMap<&'s str, Vec<usize>>,
+    grants_by_id: HashMap<GrantId, usize>,
+    /// The number of the grants of EBS and RDS.
+    pub(crate) resource_grant_count: usize,
 }
 
 /// The properties that can affect any decision about a key.
@@ -47,7 +58,20 @@ impl<'s> RegionalKey<'s> {
         let policy = key.policy.clone().unwrap_or_else(|| default_policy(region, key.account).into());
         let title = format!("the key policy in {region}");
         let mut rules = Rule::of_policy(&policy, Layer::Key, &Place::of(&arn), &title, site.interner);
-        rules.extend(site.grants_on(key).filter_map(|grant| Rule::of_grant(grant, &arn, site.interner)));
+
+        let first_grant = rules.len();
+        let mut grants_by_grantee = HashMap::<_, Vec<_>>::new();
+        let mut grants_by_id = HashMap::new();
+        for grant in site.grants_on(key) {
+            if let Some(rule) = Rule::of_grant(grant, &arn, site.interner) {
+                let (GrantPrincipal::Aws(name) | GrantPrincipal::Service(name)) = &grant.terms.grantee;
+                grants_by_grantee.entry(name.as_str()).or_default().push(rules.len());
+                grants_by_id.insert(grant.id, rules.len());
+                rules.push(rule);
+            }
+        }
+        let grants = first_grant..rules.len();
+
         if let Some(organization) = site.state.organization()
             && site.state.has_resource_control("Decrypt", Some(key))
         {
@@ -57,7 +81,52 @@ impl<'s> RegionalKey<'s> {
         let aliases = site.aliases_of(key).map(|name| name.as_str().to_owned()).collect();
         let Key { account, spec, usage, origin, multi_region, .. } = *key;
         let kind = KeyKind { region: region.clone(), account, spec, usage, origin, multi_region };
-        Self { site, key, arn, aliases, rules, kind }
+        let regional = Self {
+            site,
+            key,
+            arn,
+            aliases,
+            rules,
+            kind,
+            grants,
+            grants_by_grantee,
+            grants_by_id,
+            resource_grant_count: 0,
+        };
+        let resource_grant_count = regional.rules.iter().filter(|rule| regional.is_resource_grant(rule)).count();
+        Self { resource_grant_count, ..regional }
+    }
+
+    /// Returns the rules that may name a principal, in their order: the statements, and the grants to one of its names.
+    pub(crate) fn rules_about(&self, actor: &Actor) -> impl Iterator<Item = &Rc<Rule>> + use<'_, 's> {
+        let mut grants = BTreeSet::<usize>::new();
+        if !self.grants.is_empty() {
+            let names = grantee_names(self.site.state, &actor.requester()).into_iter().flatten();
+            grants.extend(names.filter_map(|name| self.grants_by_grantee.get(&*name)).flatten());
+        }
+        let positions = (0..self.grants.start).chain(grants).chain(self.grants.end..self.rules.len());
+        positions.map(|position| &self.rules[position])
+    }
+
+    /// Returns whether a rule is a grant that EBS or RDS holds for one volume or database. See `resource_grants`.
+    pub(crate) fn is_resource_grant(&self, rule: &Rule) -> bool {
+        let Body::Grant(grant) = &rule.body else {
+            return false;
+        };
+        let terms = &grant.terms;
+        let mut context = terms.constraints.context_equals.iter().chain(&terms.constraints.context_subset).flatten();
+        if !context.any(|(name, _)| RESOURCE_IDS.contains(&name.as_str())) {
+            return false;
+        }
+
+        // No service renews a grant that somebody has given to one of their own roles.
+        matches!(terms.retiring, Some(GrantPrincipal::Service(_)))
+            || self.grantee_name(&terms.grantee).is_some_and(|name| is_of_aws(&name))
+    }
+
+    /// Returns the position of a grant in `rules`, if it has a rule.
+    pub(crate) fn position_of(&self, grant: GrantId) -> Option<usize> {
+        self.grants_by_id.get(&grant).copied()
     }
 
     pub(crate) fn region(&self) -> &'s Region {
@@ -182,4 +251,9 @@ impl<'s> RegionalKey<'s> {
             },
         }
     }
+}
+
+/// Returns whether a principal is a service, or a role that AWS owns.
+pub(crate) fn is_of_aws(principal: &str) -> bool {
+    !principal.starts_with("arn:") || principal.contains("/aws:") || principal.contains("/AWSServiceRole")
 }

@@ -75,8 +75,7 @@ pub struct Outage {
     pub keys: Vec<KeyResult>,
     /// One finding for each cause.
     pub findings: Vec<Finding>,
-    /// The findings about replicated data and a state's outdated policies, and by default those about CreateGrant. They
-    /// affect no status.
+    /// The findings about replica secrets under the default key. They affect no status.
     #[serde(default)]
     pub warnings: Vec<Finding>,
 }

@@ -7,34 +7,29 @@
 //! in which ListGrants returns these grants is inferred from those guides.
 
 use keyrum_authz::PrincipalMatch;
-use keyrum_state::GrantPrincipal;
 use keyrum_types::Region;
 
 use crate::compare::Use;
 use crate::findings::{Diagnosis, Fix};
 use crate::kind::Kind;
-use crate::regional_key::RegionalKey;
+use crate::regional_key::{RESOURCE_IDS, is_of_aws};
 use crate::report::Cause;
-use crate::rule::{Body, Rule};
+use crate::rule::Rule;
 use crate::side::Side;
-
-/// The names in an encryption context whose values identify a volume or a database.
-const RESOURCE_IDS: [&str; 3] = ["aws:ebs:id", "aws:rds:db-id", "aws:rds:dbc-id"];
-
-/// Returns the number of a key's resource grants.
-pub(crate) fn count_on(key: &RegionalKey<'_>) -> usize {
-    key.rules.iter().filter(|rule| is_resource_grant(key, rule)).count()
-}
 
 /// Returns whether a request is one that a principal makes under a resource grant. A declared role or user must name the
 /// resource. For other principals, it suffices that no other rule names them for that operation.
 pub(crate) fn is_use(side: &Side<'_>, usage: &Use) -> bool {
+    if side.regional.resource_grant_count == 0 {
+        return false;
+    }
+
     let naming = || {
         side.rules_for(usage.operations.first())
             .filter(|(rule, named)| names_directly(rule, *named))
             .map(|(rule, _)| rule)
     };
-    let is_resource_grant = |rule: &Rule| is_resource_grant(side.regional, rule);
+    let is_resource_grant = |rule: &Rule| side.regional.is_resource_grant(rule);
     let names_resource = RESOURCE_IDS.iter().any(|name| usage.probe.encryption_context.contains_key(*name));
     if !names_resource && side.actor.needs_identity_policy() && !is_of_aws(&side.actor.name) {
         return false;
@@ -45,30 +40,11 @@ pub(crate) fn is_use(side: &Side<'_>, usage: &Use) -> bool {
 /// Returns whether nothing but resource grants names a principal, as for an EC2 instance's session.
 pub(crate) fn is_only_holder(side: &Side<'_>) -> bool {
     let mut naming = side.rules.iter().filter(|(rule, named)| names_directly(rule, *named)).peekable();
-    naming.peek().is_some() && naming.all(|(rule, _)| is_resource_grant(side.regional, rule))
+    naming.peek().is_some() && naming.all(|(rule, _)| side.regional.is_resource_grant(rule))
 }
 
 fn names_directly(rule: &Rule, named: PrincipalMatch) -> bool {
     named > PrincipalMatch::Account && !rule.is_deny && !rule.names_everyone()
-}
-
-fn is_resource_grant(key: &RegionalKey<'_>, rule: &Rule) -> bool {
-    let Body::Grant(grant) = &rule.body else {
-        return false;
-    };
-    let terms = &grant.terms;
-    let mut context = terms.constraints.context_equals.iter().chain(&terms.constraints.context_subset).flatten();
-    if !context.any(|(name, _)| RESOURCE_IDS.contains(&name.as_str())) {
-        return false;
-    }
-
-    // No service renews a grant that somebody has given to one of their own roles.
-    matches!(terms.retiring, Some(GrantPrincipal::Service(_)))
-        || key.grantee_name(&terms.grantee).is_some_and(|name| is_of_aws(&name))
-}
-
-fn is_of_aws(principal: &str) -> bool {
-    !principal.starts_with("arn:") || principal.contains("/aws:") || principal.contains("/AWSServiceRole")
 }
 
 /// Describes all resource grants for which `region` may be unable to create new ones.
@@ -80,6 +56,6 @@ pub(crate) fn diagnosis(region: &Region, is_certain: bool) -> Diagnosis {
         place: None,
         problem: Some(format!("EBS or RDS needs new grants in {region}")),
         reason: "A standby volume or database gets its own grant, but CreateGrant is not known to survive.".to_owned(),
-        fix: Fix::Text(format!("Allow kms:CreateGrant in {region}. --operation CreateGrant shows who lacks it.")),
+        fix: Fix::Text(format!("Allow kms:CreateGrant in {region} to the principals that create them.")),
     }
 }

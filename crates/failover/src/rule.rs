@@ -79,6 +79,11 @@ impl Condition {
             && !self.values.iter().any(|value| value.contains(['*', '?', '$']))
     }
 
+    /// Returns whether a value has a policy variable.
+    pub(crate) fn has_variable(&self) -> bool {
+        self.values.iter().any(|value| value.contains("${"))
+    }
+
     /// Returns whether the operator treats `*` and `?` in the values as wildcards.
     pub(crate) fn has_wildcards(&self) -> bool {
         self.operator_has("like") || self.operator_has("arn")

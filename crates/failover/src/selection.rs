@@ -8,16 +8,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::matches_wildcards;
+use keyrum_server::client_context::ClientCondition;
 use keyrum_state::{Key, KeyRef};
 use keyrum_types::{GrantOperation, PrincipalError, PrincipalName, Region, alias_arn, key_arn, similar_names};
 use serde::{Deserialize, Serialize};
 
 use crate::notes::{Gap, GapKind, UnknownValue};
 use crate::operations::Operations;
+use crate::policy_names;
 use crate::recorded::RecordedCalls;
 use crate::regional_key::RegionalKey;
 use crate::report::{Outage, Status, Unreachable};
-use crate::site::Site;
+use crate::site::{Site, UNNAMED_ROLE, root_of_unnamed_role};
 use crate::text::list;
 
 /// The body of `POST /_keyrum/failover/check`. A selector can have the wildcards `*` and `?`.
@@ -32,7 +34,7 @@ pub struct Request {
     pub keys: Vec<String>,
     /// The principals to check. By default, all.
     pub principals: Vec<String>,
-    /// The operations to check. By default, all cryptographic ones, and CreateGrant only for warnings.
+    /// The operations to check. By default, all cryptographic ones and CreateGrant.
     pub operations: Vec<String>,
     /// The keys whose uses may break without failing the check.
     pub accept_keys: Vec<String>,
@@ -40,12 +42,15 @@ pub struct Request {
     pub accept_aliases: Vec<String>,
     /// The principals whose uses may break without failing the check.
     pub accept_principals: Vec<String>,
-    /// The gaps, parts of the deployment that Keyrum does not have, that need not be checked.
+    /// The gaps, parts of the deployment that Keyrum does not have, and the policies that it cannot decide, which
+    /// need not be checked.
     pub accept_gaps: Vec<String>,
     /// Whether the values that a plan knows only after its apply are left to a later check.
     pub defer_unknown: bool,
     /// Maps a role to its *standby role*, which makes its requests after a failover, as in `role/app` to `role/app-dr`.
     pub standby: BTreeMap<String, String>,
+    /// Where the clients are. By default, where the cluster's own client context puts them.
+    pub client_context: Vec<ClientCondition>,
 }
 
 /// The reason why nothing was checked.
@@ -133,7 +138,9 @@ pub(crate) struct Selection {
     accepted_aliases: BTreeSet<String>,
     accepted_principals: BTreeSet<String>,
     accepted_gaps: BTreeSet<String>,
-    /// The selectors of `--accept-gap` that match a resource, but no gap.
+    /// All selectors of `--accept-gap`.
+    pub(crate) gap_selectors: Vec<String>,
+    /// Those that match a resource or a policy, but no gap.
     pub(crate) closed_gaps: Vec<String>,
     defers_unknown: bool,
     /// The aliases that `--accept-key` matches, but whose keys the plan does not know.
@@ -195,7 +202,11 @@ impl Selection {
             Err(_) if is_planned(selector) => Ok(Vec::new()),
             result => result,
         };
-        let (accepted_gaps, closed_gaps) = select_gaps(&request.accept_gaps, gaps, resources)?;
+        let policies = std::cell::LazyCell::new(|| policy_names::all(sites, &selectable));
+        let (accepted_gaps, closed_gaps) = select_gaps(&request.accept_gaps, gaps, |selector| {
+            resources.iter().any(|name| matches_wildcards(selector, name))
+                || policies.iter().any(|name| matches_wildcards(selector, name))
+        })?;
 
         let operations = Operations::from_iter(select_all(&request.operations, select_operations)?);
         let broad = Vec::from_iter(request.principals.iter().filter(|selector| !selector.ends_with("root")).cloned());
@@ -204,12 +215,13 @@ impl Selection {
             has_deferred_key: !deferred_keys.is_empty(),
             principals: select_all(&request.principals, principals)?,
             broad_principals: select_all(&broad, principals)?,
-            operations: if operations.is_empty() { Operations::key_uses() } else { operations },
+            operations: if operations.is_empty() { Operations::examined() } else { operations },
             accepted_keys: select_all(&request.accept_keys, or_planned_key)?,
             accepted_targets: request.accept_keys.iter().flat_map(|selector| planned_aliases(selector, gaps)).collect(),
             accepted_aliases: select_all(&request.accept_aliases, |selector| select_aliases(selector, sites, gaps))?,
             accepted_principals: select_all(&request.accept_principals, principals)?,
             accepted_gaps,
+            gap_selectors: request.accept_gaps.clone(),
             closed_gaps,
             defers_unknown: request.defer_unknown,
             standby,
@@ -233,7 +245,9 @@ impl Selection {
     }
 
     pub(crate) fn includes_principal(&self, name: &str) -> bool {
-        self.principals.is_empty() || self.principals.contains(name)
+        self.principals.is_empty()
+            || self.principals.contains(name)
+            || root_of_unnamed_role(name).is_some_and(|root| self.includes_account_of(&root))
     }
 
     /// Returns whether all callers of the account with this root user are selected, and not only that user.
@@ -248,7 +262,7 @@ impl Selection {
 
     /// Returns whether a principal is selected, and its failures are not accepted.
     pub(crate) fn checks_principal(&self, name: &str) -> bool {
-        self.includes_principal(name) && !self.accepted_principals.contains(name)
+        self.includes_principal(name) && !self.accepts_principal(name)
     }
 
     /// Returns whether a principal has a standby role, or is one.
@@ -258,6 +272,11 @@ impl Selection {
 
     pub(crate) fn accepts_gap(&self, gap: &Gap) -> bool {
         self.accepted_gaps.contains(&gap.name)
+    }
+
+    /// Returns whether `--accept-gap` matches the name of a policy or another resource.
+    pub(crate) fn accepts_name(&self, name: &str) -> bool {
+        self.gap_selectors.iter().any(|selector| matches_wildcards(selector, name))
     }
 
     /// Returns whether a gap is left to a check after the apply.
@@ -286,6 +305,7 @@ impl Selection {
 
     pub(crate) fn accepts_principal(&self, name: &str) -> bool {
         self.accepted_principals.contains(name)
+            || root_of_unnamed_role(name).is_some_and(|root| self.accepted_principals.contains(&root))
     }
 
     /// Returns the principals that may make the requests of `name` in a surviving Region, the expected one first.
@@ -389,11 +409,11 @@ fn has_address(site: &Site<'_>, arn: &str, selector: &str) -> bool {
     address.is_some_and(|address| selector.contains('.') && matches_wildcards(selector, address))
 }
 
-/// Returns the names of the gaps that the selectors match, and the selectors that match only one of `resources`.
+/// Returns the names of the gaps that the selectors match, and the selectors that match only a resource.
 fn select_gaps(
     selectors: &[String],
     gaps: &[Gap],
-    resources: &[&String],
+    matches_resource: impl Fn(&str) -> bool,
 ) -> Result<(BTreeSet<String>, Vec<String>), CheckError> {
     let names = BTreeSet::from_iter(gaps.iter().map(|gap| &gap.name));
     let mut accepted = BTreeSet::new();
@@ -402,7 +422,7 @@ fn select_gaps(
         let matched = Vec::from_iter(names.iter().copied().filter(|name| matches_wildcards(selector, name)).cloned());
         if !matched.is_empty() {
             accepted.extend(matched);
-        } else if resources.iter().any(|name| matches_wildcards(selector, name)) {
+        } else if matches_resource(selector) {
             closed.push(selector.clone());
         } else {
             let hint = if names.is_empty() {
@@ -466,7 +486,14 @@ fn select_principals(selector: &str, selectable: &[String], sites: &[Site<'_>]) 
             || sites.first().is_some_and(|site| has_address(site, principal, selector))
             || forms.into_iter().flatten().any(|form| matches_wildcards(selector, form))
     };
-    let matched = Vec::from_iter(selectable.iter().filter(is_selected).cloned());
+    let mut matched = Vec::from_iter(selectable.iter().filter(is_selected).cloned());
+
+    // A report can name an account's unnamed role, which is selectable only by its exact name.
+    if matched.is_empty() && selector.ends_with(&format!("role/{UNNAMED_ROLE}")) {
+        let roles =
+            selectable.iter().filter_map(|arn| Some(format!("{}role/{UNNAMED_ROLE}", arn.strip_suffix("root")?)));
+        matched.extend(roles.filter(|arn| is_selected(&arn)));
+    }
 
     if matched.is_empty() {
         // Resolve the name only for the similar names in its error.

@@ -11,14 +11,17 @@
 //! | The key in eu-west-1 | Statement 1 (the account) | No: the role would need an identity policy |
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::rc::Rc;
 
-use keyrum_authz::{AuthorizationRequest, Constraints, PrincipalMatch, constraints_met};
+use keyrum_authz::{AuthorizationRequest, Constraints, PrincipalKind, PrincipalMatch, constraints_met};
 use keyrum_server::service_call::ServiceCall;
-use keyrum_state::{Caller, global_condition_values, inspect_key_request, permit_key};
-use keyrum_types::{AccountId, GrantOperation, MultiRegionRole, Region};
+use keyrum_state::{Caller, State, global_condition_values, inspect_key_request, matching_grants, permit_key};
+use keyrum_types::{AccountId, GrantOperation, KeySpec, MultiRegionRole, Region};
 
+use crate::clients::Route;
 use crate::interner::TermsId;
 use crate::managed_policies::UnevaluatedPolicy;
 use crate::operations::Operations;
@@ -26,7 +29,9 @@ use crate::probe::Probe;
 use crate::regional_key::{KeyKind, RegionalKey};
 use crate::regional_values::{bucket_in, bucket_pair, with_bucket};
 use crate::rule::{Body, Condition, Layer, Rule};
-use crate::site::Actor;
+use crate::site::{Actor, Policies};
+use crate::value_source::{ValueSource, is_time, resource_field, value_source};
+use crate::values::OTHER;
 
 /// A property of a key that a rule reads, and that can differ between Regions.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,12 +59,17 @@ pub(crate) struct Side<'s> {
     /// The principal, as the key's Region knows it.
     pub(crate) actor: Rc<Actor>,
     /// The rules that name this principal and may cover this key, each with how directly it names the principal.
+    /// A Deny that none of its requests can meet is omitted.
     pub(crate) rules: Vec<(Rc<Rule>, PrincipalMatch)>,
+    /// The positions of the grants in `rules`. There can be thousands, so no step may read them all for each probe.
+    grants: Range<usize>,
+    /// The cache of [`Self::rules_naming_resources`].
+    naming_resources: OnceCell<Vec<usize>>,
 }
 
 impl<'s> Side<'s> {
     pub(crate) fn new(regional: &'s RegionalKey<'s>, actor: Rc<Actor>) -> Self {
-        let of_key = regional.rules.iter().map(|rule| (rule, regional.principal_match(rule, &actor)));
+        let of_key = regional.rules_about(&actor).map(|rule| (rule, regional.principal_match(rule, &actor)));
         // The principal's own policies have no `Principal` element, and apply to it directly.
         let of_principal = actor.rules.iter().chain(&actor.control_rules).map(|rule| (rule, PrincipalMatch::Direct));
         let rules = of_key
@@ -67,7 +77,50 @@ impl<'s> Side<'s> {
             .filter(|(rule, named)| *named != PrincipalMatch::NoMatch && rule.may_cover(regional.key.id, &regional.arn))
             .map(|(rule, named)| (rule.clone(), named))
             .collect();
-        Self { regional, actor, rules }
+        let mut side = Self { regional, actor, rules, grants: 0..0, naming_resources: OnceCell::new() };
+
+        let rules = std::mem::take(&mut side.rules);
+        side.rules = rules.into_iter().filter(|(rule, _)| !rule.is_deny || side.may_meet(rule)).collect();
+
+        let is_grant = |(rule, _): &&(Rc<Rule>, _)| rule.statement().is_none();
+        let first_grant = side.rules.iter().take_while(|entry| !is_grant(entry)).count();
+        side.grants = first_grant..first_grant + side.rules[first_grant..].iter().take_while(is_grant).count();
+        side
+    }
+
+    /// Returns false if a condition on the principal, the key or the Region keeps every request from meeting a rule.
+    fn may_meet(&self, rule: &Rule) -> bool {
+        let is_fixed = |it: &Condition| !self.is_variable(&it.key) && !is_time(&it.key) && !it.has_variable();
+        // The attributes of a principal that Keyrum lacks are unknown.
+        self.actor.policies == Policies::NoSuchPrincipal
+            || !rule.conditions.iter().any(is_fixed)
+            || !self.unmet_conditions(rule, &Probe::default()).into_iter().any(is_fixed)
+    }
+
+    /// Returns the state that decides the principal's requests.
+    fn state(&self) -> &State {
+        self.actor.own_state.as_deref().unwrap_or(self.regional.site.state)
+    }
+
+    /// Returns whether the condition key `key`, in lowercase, can have different values in the principal's requests.
+    /// This is unrelated to a *policy variable*, the `${KEY}` in a policy's text.
+    pub(crate) fn is_variable(&self, key: &str) -> bool {
+        match value_source(key) {
+            // The authorizer supplies these, but a role's `aws:userid` ends with a session name that the caller chooses.
+            ValueSource::Authorizer => key == "aws:userid" && self.actor.kind == PrincipalKind::AssumedRole,
+            ValueSource::PrincipalTag => self.actor.may_tag_sessions,
+            // A service principal belongs to no organization.
+            ValueSource::Organization if self.actor.is_service() && key.starts_with("aws:principal") => false,
+            // An organization that Keyrum does not know may be any. So may the path of a member whose unit it does not
+            // know.
+            ValueSource::Organization => !self.knows_organization(key),
+            // Only symmetric encryption keys take an encryption context.
+            ValueSource::ContextPair | ValueSource::ContextPairNames => {
+                self.regional.key.spec == KeySpec::SymmetricDefault
+            }
+            // The sender chooses all other values, or they depend on where it runs.
+            _ => true,
+        }
     }
 
     pub(crate) fn region(&self) -> &'s Region {
@@ -120,6 +173,28 @@ impl<'s> Side<'s> {
         self.rules.iter().map(|(rule, named)| (&**rule, *named)).filter(move |(rule, _)| rule.operations.has(operation))
     }
 
+    fn statements(&self) -> impl Iterator<Item = (&Rule, PrincipalMatch)> {
+        let all = self.rules[..self.grants.start].iter().chain(&self.rules[self.grants.end..]);
+        all.map(|(rule, named)| (&**rule, *named))
+    }
+
+    /// Returns the rules that cover an operation, without the grants.
+    pub(crate) fn statements_for(&self, operation: GrantOperation) -> impl Iterator<Item = &Rule> {
+        self.statements().map(|(rule, _)| rule).filter(move |rule| rule.operations.has(operation))
+    }
+
+    pub(crate) fn denies(&self) -> impl Iterator<Item = &Rule> {
+        self.statements().map(|(rule, _)| rule).filter(|rule| rule.is_deny)
+    }
+
+    /// Returns the rules that have a condition with a [`resource_field`].
+    pub(crate) fn rules_naming_resources(&self) -> impl Iterator<Item = &Rule> {
+        let names_resource =
+            |index: &usize| self.rules[*index].0.conditions.iter().any(|it| resource_field(it).is_some());
+        let indexes = self.naming_resources.get_or_init(|| (0..self.rules.len()).filter(names_resource).collect());
+        indexes.iter().map(|index| &*self.rules[*index].0)
+    }
+
     /// Returns the lowercase condition keys on which the rules for an operation depend.
     pub(crate) fn condition_keys(&self, operation: GrantOperation) -> impl Iterator<Item = &str> {
         self.rules_for(operation).flat_map(|(rule, _)| rule.condition_keys())
@@ -158,6 +233,41 @@ impl<'s> Side<'s> {
 
     /// Translates a probe for the side `from` into the one that this side's Region would receive after a failover.
     pub(crate) fn equivalent_probe(&self, probe: &Probe, from: &Side<'_>) -> Probe {
+        self.locate(self.moved_probe(probe, from))
+    }
+
+    /// Returns the way in which a request of the principal reaches KMS.
+    pub(crate) fn route(&self, probe: &Probe) -> Route {
+        if self.actor.is_service() || probe.via_service.is_some() { Route::Service } else { Route::Direct }
+    }
+
+    /// Returns a request with the values of the Region's client context.
+    pub(crate) fn locate(&self, probe: Probe) -> Probe {
+        let route = self.route(&probe);
+        self.regional.site.clients.locate(probe, route)
+    }
+
+    /// Returns whether the client context determines a lowercase condition key for the principal's requests on a route.
+    pub(crate) fn knows(&self, key: &str, route: Route) -> bool {
+        self.regional.site.clients.knows(key, if self.actor.is_service() { Route::Service } else { route })
+    }
+
+    /// Returns the conditions of a rule that the client context leaves open on a route, or `None` if it fails another.
+    pub(crate) fn open_conditions<'r>(&self, rule: &'r Rule, route: Route) -> Option<Vec<&'r Condition>> {
+        let has_routes = self.regional.site.clients.routes().len() > 1;
+        let is_settled = |condition: &&Condition| {
+            (self.knows(&condition.key, route) || (has_routes && condition.key == "aws:viaawsservice"))
+                && !condition.has_variable()
+        };
+        let (settled, open): (Vec<_>, Vec<_>) = rule.conditions.iter().partition(is_settled);
+
+        let via_service = (route == Route::Service).then(|| OTHER.to_owned());
+        let unmet = || self.unmet_conditions(rule, &self.locate(Probe { via_service, ..Probe::default() }));
+        (settled.is_empty() || !unmet().iter().any(is_settled)).then_some(open)
+    }
+
+    /// Translates a probe for the side `from` into a request to this side's Region, from the same client.
+    pub(crate) fn moved_probe(&self, probe: &Probe, from: &Side<'_>) -> Probe {
         let is_service = self.actor.is_service();
         let mut moved = probe.moved(from.region(), self.region(), is_service);
         for arn in moved.resource_arns(is_service).filter(|arn| bucket_in(arn).is_some()) {
@@ -191,7 +301,15 @@ impl<'s> Side<'s> {
     /// Returns whether the server's authorizer allows a request. It does not check the key state, or that the probe's
     /// alias exists: `key_check` does.
     pub(crate) fn allows(&self, operation: GrantOperation, probe: &Probe) -> bool {
-        let state = self.regional.site.state;
+        self.is_allowed_in(self.state(), operation, probe)
+    }
+
+    /// Returns whether the authorizer would allow a request if there were no control policies.
+    pub(crate) fn allows_without_guardrails(&self, operation: GrantOperation, probe: &Probe) -> bool {
+        self.is_allowed_in(self.regional.site.state_without_guardrails(), operation, probe)
+    }
+
+    fn is_allowed_in(&self, state: &State, operation: GrantOperation, probe: &Probe) -> bool {
         let key = self.regional.key.reference();
         self.caller(probe).is_some_and(|caller| permit_key(state, &caller, key, operation.name(), probe).is_ok())
     }
@@ -200,7 +318,7 @@ impl<'s> Side<'s> {
     fn inspect<T>(&self, probe: &Probe, inspect: impl FnOnce(&AuthorizationRequest<'_>, AccountId) -> T) -> T {
         // `inspect` needs a request even if the probe's claim is rejected, so fall back to the plain principal.
         let caller = self.caller(probe).unwrap_or(Cow::Borrowed(&self.actor.caller));
-        let state = self.regional.site.state;
+        let state = self.state();
         let key = self.regional.key;
         // Conditions and resources do not depend on which cryptographic action is requested.
         inspect_key_request(state, &caller, key, "Decrypt", probe, |request| inspect(request, key.account))
@@ -235,7 +353,9 @@ impl<'s> Side<'s> {
 
         match &rule.body {
             Body::Statement(statement) => {
-                let unmet = self.inspect(probe, |request, owner| statement.unmet_conditions(request, owner));
+                let is_in_key_policy = rule.layer == Layer::Key;
+                let unmet =
+                    self.inspect(probe, |request, owner| statement.unmet_conditions(request, owner, is_in_key_policy));
                 rule.conditions
                     .iter()
                     .filter(|condition| unmet.contains(&(&condition.operator, &condition.key)))
@@ -272,8 +392,19 @@ impl<'s> Side<'s> {
         operation: GrantOperation,
         probe: &Probe,
     ) -> Option<(&Rule, PrincipalMatch)> {
-        self.rules_for(operation)
-            .filter(|(rule, _)| rule.layer == layer && !rule.is_deny && self.applies(rule, probe))
-            .min_by_key(|(_, named)| std::cmp::Reverse(*named))
+        let statements = self.statements().filter(|(rule, _)| {
+            rule.layer == layer && !rule.is_deny && rule.operations.has(operation) && self.applies(rule, probe)
+        });
+        let grant = if layer == Layer::Key { self.strongest_grant(operation, probe) } else { None };
+        statements.chain(grant).min_by_key(|(_, named)| std::cmp::Reverse(*named))
+    }
+
+    /// Returns the first of the grants that allow a request and name the principal most directly.
+    fn strongest_grant(&self, operation: GrantOperation, probe: &Probe) -> Option<(&Rule, PrincipalMatch)> {
+        let (key, requester, caller) = (self.regional.key.reference(), self.actor.requester(), self.caller(probe)?);
+        let grants = matching_grants(self.state(), key, &requester, operation.name(), probe, &caller);
+        let positions = grants.filter_map(|(grant, named)| Some((self.regional.position_of(grant.id)?, named)));
+        let (position, named) = positions.min_by_key(|(position, named)| (std::cmp::Reverse(*named), *position))?;
+        Some((&self.regional.rules[position], named))
     }
 }

@@ -6,24 +6,30 @@
 //! - A *requester*, which is that caller in the form that policies and grants match.
 //! - A *rule* for each statement about cryptographic actions in the role's policies and permissions boundary.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use keyrum_authz::{PrincipalKind, Requester};
+use keyrum_server::client_context::ClientCondition;
 use keyrum_service::HypotheticalCallers;
 use keyrum_state::{Caller, Grant, IamSettings, Identity, IdentityName, Key, ResolvedCaller, State, StoredPolicy};
 use keyrum_types::{AccountId, AliasName, PrincipalName, Region, UnixMillis};
 
+use crate::clients::Clients;
 use crate::control_policies::ControlRules;
 use crate::interner::Interner;
 use crate::managed_policies::UnevaluatedPolicy;
 use crate::report::Place;
 use crate::rule::{Layer, Rule};
+use crate::supposed_roles::unnamed_role;
 
 /// The name of the session through which a role acts. It stands for any name that no rule tests.
 const SESSION: &str = crate::values::OTHER;
+
+/// The name of the *unnamed role*, which stands for an account's unknown callers if a Deny stops its root user.
+pub(crate) const UNNAMED_ROLE: &str = "any-unnamed";
 
 /// The rules of managed policies, by the policy's ARN and the layer in which it is used.
 type RulesByPolicy = BTreeMap<(String, Layer), Vec<Rc<Rule>>>;
@@ -34,6 +40,11 @@ pub(crate) struct Site<'s> {
     pub(crate) interner: &'s Interner,
     pub(crate) now: UnixMillis,
     pub(crate) control_rules: ControlRules,
+    pub(crate) clients: Clients,
+    /// The client context of all Regions.
+    context: &'s [ClientCondition],
+    /// The cache of [`Self::state_without_guardrails`].
+    without_guardrails: OnceCell<State>,
     /// The cache of [`Self::actor`], by name.
     actors: RefCell<HashMap<String, Rc<Actor>>>,
     /// The cache of [`Self::rules_of`] for managed policies, which thousands of roles can share.
@@ -78,12 +89,45 @@ pub(crate) struct Actor {
     pub(crate) unknown_boundary: Option<String>,
     /// Whether a session can have other tags than its role.
     pub(crate) may_tag_sessions: bool,
+    /// A copy of the Region's state that has the principal, if it is the unnamed role.
+    pub(crate) own_state: Option<Box<State>>,
 }
 
 impl<'s> Site<'s> {
-    pub(crate) fn new(state: &'s State, now: UnixMillis, interner: &'s Interner) -> Self {
-        let control_rules = state.organization().map_or_default(|it| ControlRules::new(it, interner));
-        Self { state, interner, now, control_rules, actors: RefCell::default(), managed_rules: RefCell::default() }
+    pub(crate) fn new(
+        state: &'s State,
+        now: UnixMillis,
+        context: &'s [ClientCondition],
+        interner: &'s Interner,
+    ) -> Self {
+        Self {
+            state,
+            interner,
+            now,
+            control_rules: state.organization().map_or_default(|it| ControlRules::new(it, interner)),
+            clients: Clients::new(context, state.region()),
+            context,
+            without_guardrails: OnceCell::new(),
+            actors: RefCell::default(),
+            managed_rules: RefCell::default(),
+        }
+    }
+
+    /// Returns the site of another state in the same check.
+    pub(crate) fn of_state(&self, state: &'s State) -> Self {
+        Self::new(state, self.now, self.context, self.interner)
+    }
+
+    /// Returns a copy of the state whose organization has no control policies.
+    pub(crate) fn state_without_guardrails(&self) -> &State {
+        self.without_guardrails.get_or_init(|| {
+            let mut state = self.state.clone();
+            if let Some(mut organization) = self.state.organization().cloned() {
+                organization.attachments.clear();
+                state.suppose_identity(Identity::Organization(organization));
+            }
+            state
+        })
     }
 
     pub(crate) fn region(&self) -> &'s Region {
@@ -109,12 +153,29 @@ impl<'s> Site<'s> {
             return actor.clone();
         }
 
-        let actor = Rc::new(self.new_actor(name, account));
+        let actor = Rc::new(match self.state_with_unnamed_role(name) {
+            Some(state) => {
+                let actor = self.new_actor(&state, name, account);
+                Actor { own_state: Some(Box::new(state)), ..actor }
+            }
+            None => self.new_actor(self.state, name, account),
+        });
         self.actors.borrow_mut().insert(name.to_owned(), actor.clone());
         actor
     }
 
-    fn new_actor(&self, name: &str, account: AccountId) -> Actor {
+    /// Returns a copy of the state that has the role with an ARN, if that is an unnamed role.
+    fn state_with_unnamed_role(&self, arn: &str) -> Option<State> {
+        let (account, _) = PrincipalName::split_account(&root_of_unnamed_role(arn)?)?;
+        if self.state.role(account, UNNAMED_ROLE).is_some() {
+            return None;
+        }
+        let mut state = self.state.clone();
+        state.suppose_identity(Identity::Role(unnamed_role(account, UNNAMED_ROLE)));
+        Some(state)
+    }
+
+    fn new_actor(&self, state: &State, name: &str, account: AccountId) -> Actor {
         let parsed = name.parse().unwrap_or_else(|_| PrincipalName::Bare(name.to_owned()));
         let account = PrincipalName::split_account(name).map_or(account, |(account, _)| account);
 
@@ -122,13 +183,13 @@ impl<'s> Site<'s> {
         // that does not exist. `Caller::root` only fills the other fields: the `arn` decides who the caller is.
         let by_name = || Caller { arn: name.to_owned(), ..Caller::root(self.region(), account) };
         let mut caller = self
-            .caller(name, &parsed, account)
-            .filter(|caller| self.state.resolve_caller(caller).is_some())
+            .caller(state, name, &parsed, account)
+            .filter(|caller| state.resolve_caller(caller).is_some())
             .unwrap_or_else(by_name);
         caller.details.at = Some(self.now);
 
         // Ask the state how policies see that caller. It has no `requester` if there is no such principal.
-        let resolved = self.state.resolve_caller(&caller);
+        let resolved = state.resolve_caller(&caller);
         let requester = resolved.as_ref().map(|resolved| resolved.requester());
         let control_policies = resolved.iter().flat_map(|resolved| resolved.identity_policies().control_policies);
         let control_rules = self.control_rules.of(Layer::ServiceControl, control_policies.map(|policy| policy.number));
@@ -154,15 +215,16 @@ impl<'s> Site<'s> {
             unknown_boundary: None,
             // An undeclared role has no trust policy to rule it out. `add_policies` sets this for a declared role.
             may_tag_sessions: caller.undeclared_role().is_some(),
+            own_state: None,
         };
-        self.add_policies(&mut actor);
+        self.add_policies(state, &mut actor);
         actor
     }
 
     /// Returns a caller for a root user, user, role or session. A role acts through an invented session. Returns `None`
     /// for a service, whose name is `Bare`, and for a principal that can make no request here.
-    fn caller(&self, arn: &str, name: &PrincipalName, account: AccountId) -> Option<Caller> {
-        let callers = HypotheticalCallers { state: self.state, now: self.now };
+    fn caller(&self, state: &State, arn: &str, name: &PrincipalName, account: AccountId) -> Option<Caller> {
+        let callers = HypotheticalCallers { state, now: self.now };
         let (role, session, role_arn) = match name {
             PrincipalName::Bare(_) => return None,
             PrincipalName::Account(_) | PrincipalName::Root(_) => {
@@ -183,8 +245,7 @@ impl<'s> Site<'s> {
     }
 
     /// Sets the fields that come from a user's or role's policies. Other principals have none.
-    fn add_policies(&self, actor: &mut Actor) {
-        let state = self.state;
+    fn add_policies(&self, state: &State, actor: &mut Actor) {
         let partition = self.region().partition();
         let account = actor.caller.account;
 
@@ -250,6 +311,16 @@ impl<'s> Site<'s> {
     }
 }
 
+/// Returns the ARN of an account's unnamed role.
+pub(crate) fn unnamed_role_arn(region: &Region, account: AccountId) -> String {
+    format!("arn:{}:iam::{account}:role/{UNNAMED_ROLE}", region.partition())
+}
+
+/// Returns the ARN of the account's root user, if `arn` is that of its unnamed role.
+pub(crate) fn root_of_unnamed_role(arn: &str) -> Option<String> {
+    Some(format!("{}:root", arn.strip_suffix(UNNAMED_ROLE)?.strip_suffix(":role/")?))
+}
+
 /// Returns the last part of an ARN, such as `role/orders`.
 fn resource(arn: &str) -> String {
     keyrum_types::resource_of(arn).unwrap_or(arn).to_owned()
@@ -269,6 +340,11 @@ impl Actor {
 
     pub(crate) fn is_service(&self) -> bool {
         self.kind == PrincipalKind::Service
+    }
+
+    /// Returns whether the principal stands for the unknown callers of its account.
+    pub(crate) fn stands_for_account(&self) -> bool {
+        self.kind == PrincipalKind::Root || self.own_state.is_some()
     }
 
     /// Returns whether the principal needs an identity policy to benefit from a key policy that allows its account.

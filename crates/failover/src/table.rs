@@ -42,7 +42,7 @@ impl Outage {
             .flat_map(|key| key.findings.iter().map(|index| (*index, &key.arn)))
             .filter(|(index, _)| shown.insert(*index))
             .map(|(index, arn)| (&self.findings[index], Some(arn)))
-            .chain(self.unknown_keys().map(|finding| (finding, None)));
+            .chain(self.unknown_keys().chain(self.copies_without_key()).map(|finding| (finding, None)));
         let warnings = self.warnings.iter().map(|warning| (warning, warning.keys.first()));
 
         let mut rows = grouped_rows(findings, "", &names);

@@ -102,7 +102,10 @@ pub fn explain_outage(cluster: &Cluster, lost: &Region, names: &BTreeSet<&str>) 
         return Vec::new();
     }
 
-    let request = Request { lose: Some(lost.clone()), keys: keys.into_iter().collect(), ..Request::default() };
+    // No test fails for a CreateGrant that it has not called.
+    let operations = vec!["*".to_owned()];
+    let request =
+        Request { lose: Some(lost.clone()), keys: keys.into_iter().collect(), operations, ..Request::default() };
     let outages = crate::check(cluster, &request).map_or_default(|report| report.outages);
     let mut explanations = Vec::new();
     for outage in &outages {
@@ -119,7 +122,9 @@ pub fn explain_outage(cluster: &Cluster, lost: &Region, names: &BTreeSet<&str>) 
 /// Returns what a call's Region lacks, compared with the first other Region that would serve the call.
 pub fn compare_members(cluster: &Cluster, call: &FailedCall<'_>) -> Vec<Explanation> {
     let interner = Interner::default();
-    let sites = Vec::from_iter(cluster.states.iter().map(|state| Site::new(state, cluster.now, &interner)));
+    let sites = Vec::from_iter(
+        cluster.states.iter().map(|state| Site::new(state, cluster.now, &cluster.client_context, &interner)),
+    );
     let Some(local) = sites.iter().find(|site| site.region() == call.region) else {
         return Vec::new();
     };
@@ -210,7 +215,7 @@ fn access_differences(model: &RegionalKey<'_>, member: &RegionalKey<'_>, call: &
     let side_of = |regional| Side::new(regional, regional.site.actor(&call.decision.principal, model.key.account));
     let (allowing, denying) = (side_of(model), side_of(member));
 
-    let denied_request = probe_of(call.key, call.encryption_context.clone(), call.decision);
+    let denied_request = denying.locate(probe_of(call.key, call.encryption_context.clone(), call.decision));
     let allowed_request = allowing.equivalent_probe(&denied_request, &denying);
     if !allowing.allows(operation, &allowed_request) || denying.allows(operation, &denied_request) {
         return None;

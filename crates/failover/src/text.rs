@@ -5,6 +5,7 @@
 use keyrum_types::escape_for_terminal;
 use keyrum_types::text::count;
 
+use crate::kind::Kind;
 use crate::report::{Cause, Finding, Outage, Report, Status};
 
 /// The most names that a sentence lists.
@@ -72,6 +73,11 @@ impl Outage {
         self.findings.iter().filter(|finding| finding.keys.is_empty() && finding.cause == Cause::UnknownKey)
     }
 
+    /// Returns the findings about impossible copies of data whose original has no known key.
+    pub(crate) fn copies_without_key(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(|finding| finding.keys.is_empty() && finding.kind == Kind::CopyKeyInOtherRegion)
+    }
+
     /// Returns the sentence that counts the keys by their status.
     fn summarize(&self, has_deferred: bool) -> String {
         let number = |status| self.keys.iter().filter(|key| key.status == status).count();
@@ -102,6 +108,7 @@ impl Outage {
             .filter(|(status, _)| number(*status) > 0)
             .map(|(status, word)| format!("{} {word}", number(status)))
             .collect();
+        others.extend(self.copies_without_key().next().map(|_| "a copy of data breaks".to_owned()));
         others.extend(self.unknown_keys().next().map(|_| "there may be other keys".to_owned()));
         if !others.is_empty() {
             result += &format!(" ({})", others.join(", "));

@@ -6,18 +6,25 @@
 //! An Allow that no request of this principal can ever meet needs no evidence, such as one for keys with another tag.
 //! `unseen_callers` covers the Allows that only other principals can meet.
 
+use std::collections::BTreeSet;
+
 use keyrum_types::GrantOperation;
 
-use crate::derive::{is_variable, takes_attestation};
+use crate::derive::takes_attestation;
 use crate::probe::Probe;
 use crate::rule::{Condition, Rule};
 use crate::side::Side;
 use crate::value_source::{ValueSource, is_time, value_source};
 
-/// Returns a lowercase condition key of the first Allow that is neither met by one of `probes` nor impossible to meet.
-pub(crate) fn unexercised_key(side: &Side<'_>, operation: GrantOperation, probes: &[Probe]) -> Option<String> {
-    let mut allows = side.rules_for(operation).filter(|(rule, _)| !rule.is_deny && !rule.conditions.is_empty());
-    allows.find_map(|(rule, _)| obstacle(side, operation, rule, probes)).map(|condition| condition.key.clone())
+/// Returns a lowercase condition key of each Allow that is neither met by one of `probes` nor impossible to meet.
+pub(crate) fn unexercised_keys(side: &Side<'_>, operation: GrantOperation, probes: &[Probe]) -> BTreeSet<String> {
+    // The probes have every combination of a grant's values, unless one looks like a policy variable.
+    let needs_evidence = |rule: &&Rule| match rule.statement() {
+        Some(_) => !rule.is_deny && !rule.conditions.is_empty(),
+        None => rule.conditions.iter().any(Condition::has_variable),
+    };
+    let allows = side.rules_for(operation).map(|(rule, _)| rule).filter(needs_evidence);
+    allows.filter_map(|rule| obstacle(side, operation, rule, probes)).map(|condition| condition.key.clone()).collect()
 }
 
 /// Returns a condition that keeps all probes from meeting a rule, or `None` if the rule needs no further evidence.
@@ -56,6 +63,6 @@ fn is_out_of_reach(side: &Side<'_>, operation: GrantOperation, condition: &Condi
             let label = value.split('.').nth(1).unwrap_or_default();
             label.contains('-') && !keyrum_authz::matches_wildcards(label, side.region().as_str())
         }),
-        _ => !is_variable(side, key),
+        _ => !side.is_variable(key),
     }
 }

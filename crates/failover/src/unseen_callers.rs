@@ -11,12 +11,13 @@
 //!
 //! A Deny of a service control policy counts as an open rule of every key. Its audience is the account that it limits.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{NamedPrincipal, matches_wildcards};
 use keyrum_state::GrantPrincipal;
 use keyrum_types::{AccountId, GrantOperation, PrincipalName, Region};
 
+use crate::clients::Route;
 use crate::operations::Operations;
 use crate::probe::Probe;
 use crate::regional_key::RegionalKey;
@@ -24,7 +25,7 @@ use crate::regional_values::{bucket_in, is_written_by_service, translate};
 use crate::rule::{Body, Condition, Layer, Rule};
 use crate::side::Side;
 use crate::site::Policies;
-use crate::value_source::{ValueSource, is_caller_attribute, is_time, value_source};
+use crate::value_source::{ValueSource, is_caller_attribute, is_time, tests_location, value_source};
 
 /// An open Allow of the lost key that neither a probe nor a proof covers.
 pub(crate) struct Unproven<'m> {
@@ -32,9 +33,12 @@ pub(crate) struct Unproven<'m> {
     /// The account that the Allow names, or `None` for everyone.
     pub(crate) audience: Option<AccountId>,
     pub(crate) operations: Operations,
-    /// A surviving key's Deny, if that is all that stands in the way of the proof.
-    pub(crate) deny: Option<(&'m RegionalKey<'m>, &'m Rule)>,
+    /// A surviving key's Denies, if they are all that stands in the way of the proof.
+    pub(crate) denies: Vec<Obstacle<'m>>,
 }
+
+/// A Deny, with the surviving key to which it applies.
+type Obstacle<'m> = (&'m RegionalKey<'m>, &'m Rule);
 
 /// An account, or `None` for everyone.
 type Audience = Option<AccountId>;
@@ -43,7 +47,7 @@ type Audience = Option<AccountId>;
 struct OpenRule<'m> {
     rule: &'m Rule,
     audiences: Vec<Audience>,
-    /// The rule's conditions, without those about the key itself, which hold.
+    /// The rule's conditions, without those about the key itself or the client context, which hold.
     conditions: Vec<&'m Condition>,
     /// Whether the rule applies only to principals that it lists by ARN, and that are therefore probed one by one.
     is_pinned: bool,
@@ -63,21 +67,34 @@ pub(crate) fn unproven<'m>(
     survivors: &[&'m RegionalKey<'m>],
     operations: Operations,
 ) -> Vec<Unproven<'m>> {
+    let routes = lost.site.clients.routes().iter();
+    routes.flat_map(|&route| unproven_on(route, lost, survivors, operations)).collect()
+}
+
+/// Implements [`unproven`] for the requests on one route.
+fn unproven_on<'m>(
+    route: Route,
+    lost: &'m RegionalKey<'m>,
+    survivors: &[&'m RegionalKey<'m>],
+    operations: Operations,
+) -> Vec<Unproven<'m>> {
     let accounts = admitted_accounts(lost);
-    let lost = OpenRules::of(lost, &accounts);
-    let survivors = Vec::from_iter(survivors.iter().map(|regional| OpenRules::of(regional, &accounts)));
+    let lost = OpenRules::of(lost, &accounts, route);
+    let survivors = Vec::from_iter(survivors.iter().map(|regional| OpenRules::of(regional, &accounts, route)));
 
     let mut all = Vec::new();
     for allow in lost.rules.iter().filter(|open| !open.rule.is_deny && !open.is_pinned) {
         for &audience in &allow.audiences {
-            let mut unproven = Unproven { allow: allow.rule, audience, operations: Operations::default(), deny: None };
+            // Operations that fail for different reasons are separate, so that accepting one does not hide another.
+            let mut by_reason = BTreeMap::new();
             for operation in (allow.rule.operations & operations).iter() {
-                if let Err(deny) = (Claim { lost: &lost, allow, audience, operation }).prove(&survivors) {
-                    unproven.operations |= Operations::only(operation);
-                    unproven.deny = unproven.deny.or(deny);
+                if let Err(denies) = (Claim { lost: &lost, allow, audience, operation }).prove(&survivors) {
+                    let places = Vec::from_iter(denies.iter().map(|(_, deny)| &deny.place));
+                    let unproven = Unproven { allow: allow.rule, audience, operations: Operations::default(), denies };
+                    by_reason.entry(places).or_insert(unproven).operations |= Operations::only(operation);
                 }
             }
-            all.extend((!unproven.operations.is_empty()).then_some(unproven));
+            all.extend(by_reason.into_values());
         }
     }
     all
@@ -92,8 +109,8 @@ struct Claim<'c, 'm> {
 }
 
 impl<'m> Claim<'_, 'm> {
-    /// Succeeds if the probes or a proof settle the claim. The error has the Deny that prevents a proof, if any does.
-    fn prove(&self, survivors: &[OpenRules<'m>]) -> Result<(), Option<(&'m RegionalKey<'m>, &'m Rule)>> {
+    /// Succeeds if the probes or a proof settle the claim. The error has the Denies that prevent a proof, if any do.
+    fn prove(&self, survivors: &[OpenRules<'m>]) -> Result<(), Vec<Obstacle<'m>>> {
         // The lost key may deny everyone but a few listed principals, which are probed.
         if self.denies(self.lost).any(|deny| deny.admits(self.audience) && deny.spares_only_listed(self.lost.regional))
         {
@@ -105,15 +122,16 @@ impl<'m> Claim<'_, 'm> {
             return Ok(());
         }
 
-        let mut obstacle = None;
+        let mut obstacles = Vec::new();
         for survivor in survivors.iter().filter(|survivor| self.is_kept_by(survivor)) {
             let is_tried = |deny: &OpenRule<'m>| deny.is_pinned || (is_probed && !deny.tells_callers_apart);
-            match self.denies(survivor).find(|deny| !is_tried(deny) && self.is_new(deny, survivor)) {
-                Some(deny) => obstacle = Some((survivor.regional, deny.rule)),
-                None => return Ok(()),
+            let new = self.denies(survivor).filter(|deny| !is_tried(deny) && self.is_new(deny, survivor));
+            obstacles = new.map(|deny| (survivor.regional, deny.rule)).collect();
+            if obstacles.is_empty() {
+                return Ok(());
             }
         }
-        Err(obstacle)
+        Err(obstacles)
     }
 
     /// Returns a key's open rules that concern the operation, and some of the audience.
@@ -169,7 +187,7 @@ impl<'m> Claim<'_, 'm> {
 
 impl<'m> OpenRules<'m> {
     /// Returns the key's own open rules, and those of the service control policies of `accounts`.
-    fn of(regional: &'m RegionalKey<'m>, accounts: &BTreeSet<AccountId>) -> Self {
+    fn of(regional: &'m RegionalKey<'m>, accounts: &BTreeSet<AccountId>, route: Route) -> Self {
         let (site, owner) = (regional.site, regional.key.account);
         let mut all = Vec::from_iter(regional.rules.iter().map(|rule| (rule, audiences(rule))));
         if let Some(organization) = site.state.organization() {
@@ -181,25 +199,32 @@ impl<'m> OpenRules<'m> {
 
         let root = Side::new(regional, site.actor(&regional.root_arn(owner), owner));
         let covering = all.into_iter().filter(|(rule, _)| rule.may_cover(regional.key.id, &regional.arn));
-        let rules = covering.filter_map(|(rule, audiences)| OpenRule::new(rule, audiences, regional, &root));
+        let rules = covering.filter_map(|(rule, audiences)| OpenRule::new(rule, audiences, &root, route));
         Self { regional, rules: rules.collect() }
     }
 }
 
 impl<'m> OpenRule<'m> {
-    /// Returns `None` if the rule is not open, or if a condition about the key does not hold. `root` evaluates those.
-    fn new(rule: &'m Rule, audiences: Vec<Audience>, regional: &RegionalKey<'_>, root: &Side<'_>) -> Option<Self> {
+    /// Returns `None` if the rule is not open, or if a condition about the key or the client context does not hold on a
+    /// route. `root` evaluates those.
+    fn new(rule: &'m Rule, audiences: Vec<Audience>, root: &Side<'_>, route: Route) -> Option<Self> {
         if audiences.is_empty() {
             return None;
         }
 
-        let (about_key, conditions): (Vec<&Condition>, Vec<&Condition>) =
-            rule.conditions.iter().partition(|condition| is_about_key(condition));
+        let open = match root.open_conditions(rule, route) {
+            Some(open) => open,
+            // The callers of such an Allow may be clients that the context omits.
+            None if !rule.is_deny && route == Route::Direct => rule.conditions.iter().collect(),
+            None => return None,
+        };
+        let is_about_key = |condition: &Condition| is_about_key(condition, root);
+        let (about_key, conditions): (Vec<_>, Vec<_>) = open.into_iter().partition(|condition| is_about_key(condition));
         if !about_key.is_empty() && root.unmet_conditions(rule, &Probe::default()).into_iter().any(is_about_key) {
             return None;
         }
 
-        let pin = conditions.iter().find(|it| it.is_exact_list() && lists_callers(rule, it, regional));
+        let pin = conditions.iter().find(|it| it.is_exact_list() && lists_callers(rule, it, root.regional));
         let tells_callers_apart = match pin {
             Some(pin) => pin.values.iter().any(|arn| arn.ends_with(":root")),
             None => {
@@ -282,14 +307,15 @@ fn audiences(rule: &Rule) -> Vec<Audience> {
 }
 
 /// Returns whether a condition has the same result for all callers and requests.
-fn is_about_key(condition: &Condition) -> bool {
+fn is_about_key(condition: &Condition, root: &Side<'_>) -> bool {
     let key = condition.key.as_str();
-    value_source(key) == ValueSource::Authorizer
+    let is_keys_organization = key.starts_with("aws:resourceorg") && root.knows_organization(key);
+    (value_source(key) == ValueSource::Authorizer || is_keys_organization)
         && !is_time(key)
         && !is_caller_attribute(key)
         && !key.starts_with("aws:principal")
         && key != "kms:calleraccount"
-        && !condition.values.iter().any(|value| value.contains("${"))
+        && !condition.has_variable()
 }
 
 /// Returns whether a condition compares the caller's account with a pattern, so that its accounts cannot be listed.
@@ -333,7 +359,7 @@ fn can_hold_in(condition: &Condition, region: &Region) -> bool {
             && !name.contains(region.as_str())
             && condition.values.iter().all(|value| bucket_in(value) == bucket)
     });
-    value_source(&condition.key) != ValueSource::ClientLocation && !is_one_bucket
+    !tests_location(condition) && !is_one_bucket
 }
 
 /// Returns whether `wide` holds whenever `narrow` does.

@@ -5,6 +5,9 @@
 //!
 //! A parameter named `key` is a condition key, and not a KMS key.
 
+use std::collections::HashSet;
+use std::sync::LazyLock;
+
 use crate::probe::Field;
 use crate::rule::Condition;
 
@@ -37,11 +40,14 @@ pub(crate) enum ValueSource {
     PrincipalTag,
     /// The client or its session, which are the same after a failover.
     ClientSession,
+    /// The instance, function or build whose role makes the call. A failover replaces it with another of its kind, so a
+    /// request keeps the key, but not its value.
+    Workload,
     /// The place from which the client calls. Every unknown key counts as this.
     ClientLocation,
 }
 
-/// Classifies a lowercase condition key. Source: `tests/e2e/authorization/keys.tsv`.
+/// Classifies a lowercase condition key.
 pub(crate) fn value_source(key: &str) -> ValueSource {
     const AUTHORIZER_PREFIXES: [&str; 4] = ["kms:", "aws:principal", "aws:resource", "aws:requesttag/"];
 
@@ -57,6 +63,7 @@ pub(crate) fn value_source(key: &str) -> ValueSource {
         | "kms:signingalgorithm"
         | "kms:macalgorithm"
         | "kms:keyagreementalgorithm"
+        | "kms:encapsulationalgorithm"
         | "kms:messagetype"
         | "kms:datakeypairspec"
         | "kms:reencryptonsamekey" => ValueSource::OperationParameter,
@@ -64,7 +71,26 @@ pub(crate) fn value_source(key: &str) -> ValueSource {
         | "aws:useragent"
         | "aws:sourceidentity"
         | "aws:multifactorauthpresent"
-        | "aws:multifactorauthage" => ValueSource::ClientSession,
+        | "aws:multifactorauthage"
+        | "aws:assumedroot"
+        | "aws:federatedprovider"
+        | "aws:referer"
+        | "aws:viaawsmcpservice"
+        | "aws:ismcpserviceaction"
+        | "aws:calledviaawsmcp"
+        | "ec2:roledelivery"
+        | "glue:roleassumedby"
+        | "glue:credentialissuingservice"
+        | "identitystore:userid" => ValueSource::ClientSession,
+        "aws:ec2instancesourcevpc"
+        | "aws:ec2instancesourceprivateipv4"
+        | "aws:chatbotsourcearn"
+        | "aws:signinsessionarn"
+        | "codebuild:buildarn"
+        | "codebuild:projectarn"
+        | "ec2:sourceinstancearn"
+        | "lambda:sourcefunctionarn"
+        | "ssm:sourceinstancearn" => ValueSource::Workload,
         "aws:principalorgid"
         | "aws:principalorgpaths"
         | "aws:resourceorgid"
@@ -78,13 +104,33 @@ pub(crate) fn value_source(key: &str) -> ValueSource {
         | "aws:epochtime"
         | "aws:tokenissuetime"
         | "aws:tagkeys" => ValueSource::Authorizer,
-        _ if key.starts_with("kms:grant") || key.starts_with("kms:retiring") => ValueSource::GrantParameter,
         _ if key.starts_with("kms:encryptioncontext:") => ValueSource::ContextPair,
-        _ if key.starts_with("kms:recipientattestation:") => ValueSource::Attestation,
+        // AWS may give such a key any value, so it must not count as absent.
+        _ if !is_known(key) => ValueSource::ClientLocation,
+        _ if key.starts_with("kms:grant") || key.starts_with("kms:retiring") => ValueSource::GrantParameter,
+        _ if key.starts_with("kms:recipientattestation") => ValueSource::Attestation,
         _ if key.starts_with("aws:principaltag/") => ValueSource::PrincipalTag,
-        // This arm must follow the four above, whose prefixes are special cases of these.
+        // This arm must follow those above, whose prefixes are special cases of these.
         _ if AUTHORIZER_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => ValueSource::Authorizer,
         _ => ValueSource::ClientLocation,
+    }
+}
+
+/// Returns whether `condition_keys.tsv` lists a lowercase condition key. An entry that ends with `/` or `:` stands for
+/// all keys that start with it.
+fn is_known(key: &str) -> bool {
+    static KEYS: LazyLock<HashSet<String>> = LazyLock::new(|| {
+        let rows = include_str!("condition_keys.tsv").lines().skip(1);
+        rows.filter_map(|row| row.split('\t').next()).map(str::to_ascii_lowercase).collect()
+    });
+    KEYS.contains(key) || key.match_indices(['/', ':']).any(|(index, _)| KEYS.contains(&key[..=index]))
+}
+
+/// Returns whether a failover can change the result of a condition, because the client then runs elsewhere.
+pub(crate) fn tests_location(condition: &Condition) -> bool {
+    match value_source(&condition.key) {
+        ValueSource::Workload => !condition.operator_has("null"),
+        source => source == ValueSource::ClientLocation,
     }
 }
 

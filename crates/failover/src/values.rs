@@ -42,6 +42,7 @@ pub(crate) fn parameter_values(key: &str, operation: GrantOperation, spec: KeySp
         }
         ("kms:macalgorithm", _) => names(spec.mac_algorithms()),
         ("kms:keyagreementalgorithm", DeriveSharedSecret) => names(spec.key_agreement_algorithms()),
+        ("kms:encapsulationalgorithm", Encapsulate | Decapsulate) => names(spec.encapsulation_algorithms()),
         ("kms:datakeypairspec", GenerateDataKeyPair | GenerateDataKeyPairWithoutPlaintext) => {
             names(DataKeyPairSpec::ALL)
         }
@@ -84,6 +85,10 @@ pub(crate) fn values_to_try(condition: &Condition, value: &str, region: &Region,
         && let Ok(number) = value.parse::<i64>()
     {
         [0, -1, 1].map(|step| number.saturating_add(step).to_string()).into()
+    } else if condition.operator_has("numeric")
+        && let Ok(number) = value.parse::<f64>()
+    {
+        vec![value.to_owned(), (number - 1.0).to_string(), (number + 1.0).to_string()]
     } else if condition.operator_has("ignorecase") {
         vec![value.to_owned(), value.to_uppercase(), value.to_lowercase()]
     } else if condition.has_wildcards() {

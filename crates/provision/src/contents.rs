@@ -137,6 +137,12 @@ impl InitialContents {
         Self::read(deployment, &deployment.regions[0], &policy, options)
     }
 
+    /// Leaves RSA keys without usable material. This is only for a cluster that serves no client.
+    pub fn skip_rsa_generation(&mut self) {
+        let keys = self.seeds.iter_mut().flat_map(|seeds| &mut seeds.description.keys);
+        keys.for_each(|key| key.seed.skip_rsa_generation());
+    }
+
     /// Returns the contents of the seed files, if there are any.
     pub fn seeds(&self) -> Option<&SeedFile> {
         self.seeds.as_ref()

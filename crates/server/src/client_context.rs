@@ -6,13 +6,14 @@
 //!
 //! The values become part of the caller, which the log already carries, so nodes of all versions decide alike.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
 use keyrum_state::Caller;
 use keyrum_types::Region;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize, Serializer};
 
 const SOURCE_IP: &str = "aws:SourceIp";
 const SECURE_TRANSPORT: &str = "aws:SecureTransport";
@@ -58,6 +59,11 @@ impl ClientCondition {
     /// Returns the Region to which the condition is limited, if any.
     pub fn region(&self) -> Option<&Region> {
         self.region.as_ref()
+    }
+
+    /// Returns the condition key.
+    pub fn key(&self) -> &str {
+        &self.key
     }
 }
 
@@ -111,34 +117,59 @@ impl fmt::Display for ClientCondition {
     }
 }
 
+impl Serialize for ClientCondition {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
 fn find(name: &str) -> Option<(&'static str, ValueType)> {
     KEYS.into_iter().find(|(key, _)| key.eq_ignore_ascii_case(name))
 }
 
 /// Returns the usual spelling of a condition key, if it can be set.
-pub(crate) fn settable_key(name: &str) -> Option<&'static str> {
+pub fn settable_key(name: &str) -> Option<&'static str> {
     find(name).map(|(key, _)| key)
 }
 
-/// Gives the caller of a request to `region` its values. One for that Region overrides one for all.
-pub fn apply(context: &[ClientCondition], caller: &mut Caller, region: &Region) {
+/// Returns whether a condition key can be set, and describes the VPC endpoint through which a request arrives.
+pub fn is_vpc_key(name: &str) -> bool {
+    settable_key(name).is_some_and(|key| key.contains("Vpc"))
+}
+
+/// Returns whether a condition key can be set, and describes the client's address or VPC endpoint.
+pub fn is_network_key(name: &str) -> bool {
+    name.eq_ignore_ascii_case(SOURCE_IP) || is_vpc_key(name)
+}
+
+/// Returns what a context implies for the requests to `region`, by lowercase condition key. `None` means that they lack
+/// the key. A value for that Region overrides one for all.
+pub fn values_in(context: &[ClientCondition], region: &Region) -> BTreeMap<String, Option<String>> {
     let general = context.iter().filter(|condition| condition.region.is_none());
     let regional = context.iter().filter(|condition| condition.region.as_ref() == Some(region));
-
-    let mut has_vpc_endpoint = false;
-    for ClientCondition { key, value, .. } in general.chain(regional) {
-        // A message to another Region takes these two from the details, whatever the conditions have.
-        match key.as_str() {
-            SOURCE_IP => caller.details.source_ip = value.parse().ok(),
-            SECURE_TRANSPORT => caller.details.secure = value == "true",
-            key => _ = caller.conditions.insert(key.to_ascii_lowercase(), vec![value.clone()]),
-        }
-        has_vpc_endpoint |= key.contains("Vpc");
-    }
+    let mut values =
+        BTreeMap::from_iter(general.chain(regional).map(|it| (it.key.to_ascii_lowercase(), Some(it.value.clone()))));
 
     // AWS has the VPC keys only for a request through a VPC endpoint, and `aws:SourceIp` only for any other.
-    if has_vpc_endpoint {
-        caller.details.source_ip = None;
+    let source_ip = SOURCE_IP.to_ascii_lowercase();
+    if values.keys().any(|key| is_vpc_key(key)) {
+        values.insert(source_ip, None);
+    } else if values.contains_key(&source_ip) {
+        values.extend(KEYS.iter().filter(|(key, _)| is_vpc_key(key)).map(|(key, _)| (key.to_ascii_lowercase(), None)));
+    }
+    values
+}
+
+/// Gives the caller of a request to `region` its values.
+pub fn apply(context: &[ClientCondition], caller: &mut Caller, region: &Region) {
+    for (key, value) in values_in(context, region) {
+        // A message to another Region takes these two from the details, whatever the conditions have.
+        match (settable_key(&key), value) {
+            (Some(SOURCE_IP), value) => caller.details.source_ip = value.and_then(|address| address.parse().ok()),
+            (Some(SECURE_TRANSPORT), value) => caller.details.secure = value.as_deref() == Some("true"),
+            (_, Some(value)) => _ = caller.conditions.insert(key, vec![value]),
+            (_, None) => {}
+        }
     }
 }
 

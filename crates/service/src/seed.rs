@@ -20,8 +20,8 @@ use keyrum_state::{
     State, apply_command, command,
 };
 use keyrum_types::{
-    AccountId, AliasName, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region, RotationDays,
-    SealedMaterial, UnixMillis,
+    AccountId, AliasName, KeyFamily, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region,
+    RotationDays, SealedMaterial, UnixMillis,
 };
 use tokio::sync::Mutex;
 
@@ -196,6 +196,14 @@ impl KeySeed {
                 next: rotation.next.unwrap_or_else(|| now.plus_days(rotation.period.days().into())),
             }),
         })
+    }
+
+    /// Gives an RSA key constant bytes in place of a generated key pair, which can take seconds. Every cryptographic
+    /// operation then fails, so this is only for a cluster that serves no client.
+    pub fn skip_rsa_generation(&mut self) {
+        if self.spec.family() == KeyFamily::Rsa && self.needs_generated_material() {
+            self.materials.push(MaterialSecret::from_bytes(zeroize::Zeroizing::new([0_u8; 1])));
+        }
     }
 
     fn needs_generated_material(&self) -> bool {

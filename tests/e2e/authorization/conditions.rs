@@ -1,5 +1,5 @@
 //! Policy conditions. `conditions.tsv` lists conditions, each with a request that it allows and one that it denies.
-//! `keys.tsv` lists every condition key, with its value or the reason why it never has one.
+//! `crates/failover/src/condition_keys.tsv` lists every condition key, with its value or the reason why it never has one.
 //!
 //! In each case, one conditional statement is the caller's only permission. The statement is in the caller's IAM policy
 //! or in the key policy. A request cell of `conditions.tsv` has one of these forms:
@@ -135,7 +135,7 @@ async fn apply_cell(
 }
 
 /// Returns two additional rows for the conditions table. Their `Null` conditions hold if a user's Encrypt request has
-/// exactly the condition keys that `keys.tsv` marks `yes`, and none that it marks `no`.
+/// exactly the condition keys that `condition_keys.tsv` marks `yes`, and none that it marks `no`.
 ///
 /// Also asserts that each key marked `table` occurs in an allowed case of `conditions.tsv`.
 fn presence_rows(keys: &Table, conditions: &Table) -> Vec<Vec<&'static str>> {
@@ -194,7 +194,7 @@ async fn check_case(
 async fn conditions_are_evaluated_for_real_requests() {
     let matrix = Table::parse(include_str!("matrix.tsv"));
     let table = Table::parse(include_str!("conditions.tsv"));
-    let keys = Table::parse(include_str!("keys.tsv"));
+    let keys = Table::parse(include_str!("../../../crates/failover/src/condition_keys.tsv"));
     let placeholders = Placeholders {
         attestation: Attestation { hypervisor: Hypervisor::generate(), enclave: Enclave::new(KeySize::Rsa2048) },
         start_seconds: World::real().clock.now().0 / 1000,

@@ -88,6 +88,7 @@ async fn instance_profiles_and_service_linked_roles_follow_the_rules_of_iam() {
         ("RemoveRoleFromInstanceProfile&InstanceProfileName=p&RoleName=a", "RequestId"),
         (create, ":role/aws-service-role/spot.amazonaws.com/AWSServiceRoleForEC2Spot<"),
         (create, "InvalidInput"),
+        (&format!("CreateRole&RoleName=c&Path=/aws-service-role/a/&AssumeRolePolicyDocument={TRUST}"), "InvalidInput"),
         ("CreateServiceLinkedRole&AWSServiceName=typo.amazonaws.com", "InvalidInput"),
         (&add(linked), "UnmodifiableEntity"),
         (&format!("DeleteRole&RoleName={linked}"), "UnmodifiableEntity"),

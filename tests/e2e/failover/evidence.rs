@@ -39,8 +39,8 @@ fn stacks(dir: &tempfile::TempDir, main: &Value, standby: &Value) -> [String; 2]
     ]
 }
 
-/// Catches a policy that passes because it has no role, a missing CreateGrant that is not mentioned or changes the exit
-/// status, advice to widen a Region's own role, and a fix with an invented key ID.
+/// Catches a policy that passes because it has no role, a missing CreateGrant that passes, advice
+/// to widen a Region's own role, and a fix with an invented key ID.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_policy_is_evaluated() {
     let decrypt = own_key("kms:Decrypt");
@@ -62,8 +62,8 @@ async fn every_policy_is_evaluated() {
         ("--principal holder-of-keys", 3, "role/holder-of-keys may be unable to Decrypt"),
         ("--principal east", 1, "If role/west takes over in eu-west-1, use --standby role/east=role/west."),
         ("--principal west", 1, "If role/east takes over in us-east-1, use --standby role/east=role/west."),
-        (accepted, 0, "warning: role/restore cannot CreateGrant in eu-west-1"),
-        ("--operation CreateGrant", 1, "role/restore cannot CreateGrant in eu-west-1"),
+        (accepted, 1, "role/restore cannot CreateGrant in eu-west-1"),
+        (&format!("{accepted} --operation *"), 0, "accepted"),
     ] {
         expect(&format!("{cluster} {flags}"), code, text).await;
     }

@@ -13,6 +13,7 @@ use std::{fmt, io};
 
 use keyrum_endpoint::MutualTls;
 use keyrum_node::data::{self, DataDir, FileId};
+use keyrum_node::deployment::ClientCondition;
 use keyrum_node::files;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
@@ -96,6 +97,9 @@ pub struct RunFile {
     /// Whether the cluster's data need not last.
     #[serde(default)]
     pub disposable: bool,
+    /// Where the endpoint takes its clients to be.
+    #[serde(default)]
+    pub client_context: Vec<ClientCondition>,
     /// Each Region's nodes, in the topology's order.
     #[serde(deserialize_with = "from_map")]
     pub regions: Vec<(Region, RegionAddresses)>,
@@ -198,6 +202,7 @@ impl ClusterAddresses {
         control: Option<&Path>,
         first_use: bool,
         disposable: bool,
+        client_context: &[ClientCondition],
     ) -> io::Result<()> {
         #[derive(Serialize)]
         struct Run<'a> {
@@ -207,6 +212,7 @@ impl ClusterAddresses {
             started_in: Option<String>,
             first_use: bool,
             disposable: bool,
+            client_context: &'a [ClientCondition],
             #[serde(flatten)]
             addresses: &'a ClusterAddresses,
         }
@@ -218,6 +224,7 @@ impl ClusterAddresses {
             control,
             first_use,
             disposable,
+            client_context,
             started_in: working_dir.map(|working_dir| working_dir.to_string_lossy().into_owned()),
             addresses: self,
         };
@@ -396,7 +403,7 @@ mod tests {
             )
         );
         let run = data_dir.path().join("run.json");
-        addresses.write_run_file(&run, None, false, false).unwrap();
+        addresses.write_run_file(&run, None, false, false, &[]).unwrap();
         let found = RunFile::find(data_dir.path()).unwrap();
         assert_eq!((found.pid, found.regions.len()), (std::process::id(), 2));
     }

@@ -49,9 +49,9 @@ impl Denial<'_> {
 
         // Report each Deny that applies in the surviving Region.
         let denies = survivor
-            .rules_for(self.operation)
-            .filter(|(rule, _)| rule.is_deny && survivor.applies(rule, self.surviving_request));
-        let mut causes = Causes::from_iter(denies.flat_map(|(rule, _)| self.explicit_deny(rule)));
+            .statements_for(self.operation)
+            .filter(|rule| rule.is_deny && survivor.applies(rule, self.surviving_request));
+        let mut causes = Causes::from_iter(denies.flat_map(|rule| self.explicit_deny(rule)));
 
         // Blame the surviving key if it allows nothing, or if the lost key's rule would leave fewer of the principal's
         // layers lacking. For example, only the lost key may name a role that has no identity policy.
@@ -70,6 +70,17 @@ impl Denial<'_> {
         // Assume that the key is fixed, and report what the principal's policies still lack.
         for layer in self.lacking_layers(named) {
             causes.extend(self.missing_on_principal(layer, model(layer).map(|(rule, _)| rule)));
+        }
+
+        // An allow-list denies a request without any Deny.
+        if causes.is_empty()
+            && let Some(organization) = survivor.regional.site.state.organization()
+            && survivor.allows_without_guardrails(self.operation, self.surviving_request)
+        {
+            let reason = "No service control policy allows it, unless FullAWSAccess is attached too.".to_owned();
+            let fix = Fix::Text(format!("Allow it in {} at every level of {}.", survivor.region(), organization.id));
+            let place = Place::of(&survivor.actor.name);
+            causes.push((diagnosis(survivor, Cause::ControlPolicy, Kind::Plain, place, reason, fix), None));
         }
 
         // No single rule explains the denial, so refer the user to the authorizer's own explanation.
@@ -140,11 +151,6 @@ impl Denial<'_> {
             return causes;
         }
 
-        let predicate = match &rule.conditions[..] {
-            [] => "denies it".to_owned(),
-            conditions => format!("denies it if {}", list(conditions.iter().map(describe))),
-        };
-
         // Propose to extend what exempts the request in the lost Region: a negated condition such as `StringNotEquals`,
         // or `NotResource`.
         let exemption = sparing
@@ -165,7 +171,7 @@ impl Denial<'_> {
             ),
         };
         let kind = Kind::Deny(rule.conditions.iter().map(|condition| condition.key.clone()).collect());
-        vec![(self.about(rule, kind, &predicate, fix), value)]
+        vec![(self.about(rule, kind, &describe_deny(rule), fix), value)]
     }
 
     /// Explains why the surviving key has nothing like `model`, which allows the request on the lost key and names the
@@ -191,7 +197,7 @@ impl Denial<'_> {
             |rule: &Rule| !is_copy(rule) && self.lost.rules.iter().any(|(other, _)| other.terms_id == rule.terms_id);
 
         // Search the key's rules, because the side's rules omit a statement whose resources exclude the key.
-        let candidates = regional.rules.iter().map(|rule| &**rule).filter(|rule| {
+        let candidates = regional.rules_about(&self.survivor.actor).map(|rule| &**rule).filter(|rule| {
             !rule.is_deny
                 && rule.statement().is_some()
                 && rule.operations.has(self.operation)
@@ -449,6 +455,14 @@ fn cause_of(layer: Layer) -> Cause {
         Layer::Identity => Cause::IdentityPolicy,
         Layer::Boundary => Cause::Boundary,
         Layer::ServiceControl | Layer::ResourceControl => Cause::ControlPolicy,
+    }
+}
+
+/// Returns the predicate of a sentence about a Deny, such as `denies it if aws:SourceVpc StringNotEquals vpc-1`.
+pub(super) fn describe_deny(rule: &Rule) -> String {
+    match &rule.conditions[..] {
+        [] => "denies it".to_owned(),
+        conditions => format!("denies it if {}", list(conditions.iter().map(describe))),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::attempt::{Attempt, Survivor};
 use crate::cohorts::Representative;
 use crate::compare::{Cache, Decision};
 use crate::diagnose::access::{Causes, Denial, missing_identity};
-use crate::diagnose::doubt::{near_miss_of_unknown_principal, undecided, unknown_principal_remark};
+use crate::diagnose::doubt::{near_miss_of_unknown_principal, places_behind, undecided, unknown_principal_remark};
 use crate::diagnose::key::{no_replica, require_alias, wrong_alias};
 use crate::diagnose::standby::{self, Twin};
 use crate::doubt::Doubt;
@@ -23,10 +23,12 @@ use crate::kind::Kind;
 use crate::notes::{Gap, GapKind};
 use crate::operations::Operations;
 use crate::probe::Probe;
-use crate::report::Cause;
+use crate::report::{Cause, Place};
 use crate::resource_grants;
 use crate::side::Side;
 use crate::site::Actor;
+
+const UNNAMED_ROLE_REMARK: &str = "role/any-unnamed stands for the roles of its account that Keyrum does not have.";
 
 /// Why an attempt fails, or cannot be decided.
 struct Explanation<'a> {
@@ -63,22 +65,55 @@ impl<'s> KeyCheck<'s> {
                 continue;
             }
 
-            // Report a catch-all only if nothing has been reported yet for this principal and class of operations.
-            // `Comparison::uses` lists a class's catch-alls last, so a real request takes precedence.
-            let is_first_of_class = reported_classes.insert((actor.id, attempt.usage.operations.first()));
-            if attempt.usage.is_catch_all && !is_first_of_class {
-                continue;
-            }
+            let is_shared = if let Some(places) = self.accepted_doubts(attempt) {
+                self.accept_policies(&Vec::from_iter(&places), record);
+                places.iter().all(is_shared_by_peers)
+            } else {
+                // Report a catch-all only if nothing has been reported yet for this principal and class of operations.
+                // `Comparison::uses` lists a class's catch-alls last, so a real request takes precedence.
+                let is_first_of_class = reported_classes.insert((actor.id, attempt.usage.operations.first()));
+                if attempt.usage.is_catch_all && !is_first_of_class {
+                    continue;
+                }
+                let explanation =
+                    self.explain_undecided(attempt).unwrap_or_else(|| self.explain_failure(attempt, best));
+                self.add_explanation(attempt, explanation, record)
+            };
 
             // If the cause or its fix is the principal's own, each of its peers has another one.
-            let explanation = self.explain_undecided(attempt).unwrap_or_else(|| self.explain_failure(attempt, best));
-            let is_shared = self.add_explanation(attempt, explanation, record);
             if !is_shared && !attempt.peers.is_empty() && split_cohorts.insert(actor.id) {
                 let peers = attempt.peers.iter().cloned().map(Representative::alone).collect();
                 let principals = self.principals_with_uses(peers, record.cache);
                 self.add_failures(&self.attempts(&principals), best, record);
             }
         }
+    }
+
+    /// Returns each side on which only doubts keep an attempt from succeeding, with those doubts.
+    fn doubts<'a>(&self, attempt: &Attempt<'a>) -> Vec<(&'a Side<'a>, &'a [Doubt])> {
+        let reached = self.survivors.iter().filter(|survivor| attempt.reaches(survivor));
+        let decisions = reached.flat_map(|survivor| attempt.decisions(survivor));
+        Vec::from_iter(decisions.filter_map(|(side, decision)| match decision {
+            Decision::Undecided(doubts) => Some((side, doubts.as_slice())),
+            _ => None,
+        }))
+    }
+
+    /// Returns the places of the policies behind a doubt, if `--accept-gap` accepts them all.
+    fn accepted_places(&self, attempt: &Attempt<'_>, side: &Side<'_>, doubt: &Doubt) -> Option<Vec<Place>> {
+        if self.outage.selection.gap_selectors.is_empty() {
+            return None;
+        }
+        let places = places_behind(&attempt.comparison.lost, side, attempt.usage.operations.first(), doubt);
+        (!places.is_empty() && places.iter().all(|place| self.accepted_name(place).is_some())).then_some(places)
+    }
+
+    /// Returns the places of the policies that leave an attempt undecided on a survivor, if the user accepts them all.
+    fn accepted_doubts(&self, attempt: &Attempt<'_>) -> Option<Vec<Place>> {
+        self.doubts(attempt).into_iter().find_map(|(side, doubts)| {
+            let places: Option<Vec<_>> = doubts.iter().map(|it| self.accepted_places(attempt, side, it)).collect();
+            places.map(|places| places.concat())
+        })
     }
 
     /// Replaces the failing attempts under resource grants with one note or one finding. If there are any, returns the
@@ -88,7 +123,7 @@ impl<'s> KeyCheck<'s> {
         attempts: &mut Vec<Attempt<'_>>,
         record: &mut Record<'_>,
     ) -> Option<Vec<&'s Region>> {
-        let grant_count = resource_grants::count_on(&self.lost);
+        let grant_count = self.lost.resource_grant_count;
         let survivor = self.survivors.iter().min_by_key(|it| it.obstacle.is_some()).filter(|_| grant_count > 0)?;
         let mut failing = Vec::from_iter(attempts.extract_if(.., |attempt| {
             // A new grant would not override a Deny.
@@ -128,8 +163,12 @@ impl<'s> KeyCheck<'s> {
         let mut attempts = check.attempts(&principals);
         attempts.retain(|attempt| !attempt.uses_resource_grant());
 
-        let serves =
-            |survivor: &&Survivor<'_>| !attempts.is_empty() && attempts.iter().all(|it| it.is_served_by(survivor));
+        let serves = |survivor: &&Survivor<'_>| {
+            !attempts.is_empty()
+                && attempts.iter().all(|it| {
+                    it.is_served_by(survivor) || (it.reaches(survivor) && check.accepted_doubts(it).is_some())
+                })
+        };
         self.survivors.iter().filter(serves).map(|survivor| survivor.regional.region()).collect()
     }
 
@@ -205,10 +244,7 @@ impl<'s> KeyCheck<'s> {
         let twin = (is_about_access && !attempt.uses_resource_grant()).then(|| self.twin(attempt, side)).flatten();
 
         let is_shared = twin.is_none()
-            && causes.iter().all(|(diagnosis, _)| {
-                diagnosis.cause == Cause::ControlPolicy
-                    || diagnosis.place.as_ref().is_none_or(|place| place.arn.contains(":kms:"))
-            });
+            && causes.iter().all(|(diagnosis, _)| diagnosis.place.as_ref().is_none_or(is_shared_by_peers));
         let failure = Failure {
             regional: &self.lost,
             actor: &side.actor,
@@ -235,6 +271,9 @@ impl<'s> KeyCheck<'s> {
                 if let Some(own) = self.outage.placeholders.remark(&actor.name) {
                     remark.append(own);
                 }
+            }
+            if diagnosis.cause.is_about_access() && actor.own_state.is_some() {
+                remark.append(&Remark { text: UNNAMED_ROLE_REMARK.to_owned(), is_doubt: false });
             }
             if diagnosis.kind == Kind::UnknownPrincipalNearMiss {
                 remark.append(&unknown_principal_remark());
@@ -294,6 +333,7 @@ impl<'s> KeyCheck<'s> {
         let lost = &attempt.comparison.lost;
         let is_user_or_role = matches!(lost.actor.kind, PrincipalKind::AssumedRole | PrincipalKind::User);
         if !is_user_or_role
+            || lost.actor.stands_for_account()
             || self.unknown_key_policy().is_some()
             || self.outage.selection.has_mapping(&lost.actor.name)
         {
@@ -318,21 +358,16 @@ impl<'s> KeyCheck<'s> {
         if let Some(region) = self.unreachable_region {
             return Some(Explanation::without_example(lost, unreachable(region, format!("needs {region}"))));
         }
-        let reached = self.survivors.iter().filter(|survivor| attempt.reaches(survivor));
-        for (side, decision) in reached.flat_map(|survivor| attempt.decisions(survivor)) {
-            let Decision::Undecided(doubt) = decision else {
-                continue;
-            };
+        let (side, doubts) = self.doubts(attempt).into_iter().next()?;
+        let doubt = doubts.iter().find(|it| self.accepted_places(attempt, side, it).is_none()).unwrap_or(&doubts[0]);
 
-            if *doubt == Doubt::Principal && !attempt.usage.is_catch_all {
-                let causes = near_miss_of_unknown_principal(lost, side, operation, &attempt.request());
-                if !causes.is_empty() {
-                    return Some(Explanation { side, causes, failing_probe: None });
-                }
+        if *doubt == Doubt::Principal && !attempt.usage.is_catch_all {
+            let causes = near_miss_of_unknown_principal(lost, side, operation, &attempt.request());
+            if !causes.is_empty() {
+                return Some(Explanation { side, causes, failing_probe: None });
             }
-            return Some(Explanation::without_example(side, undecided(lost, side, operation, doubt)));
         }
-        None
+        Some(Explanation::without_example(side, undecided(lost, side, operation, doubt)))
     }
 
     /// Explains an attempt that is certain to fail. `best` is the survivor that fails the fewest attempts.
@@ -383,4 +418,9 @@ impl<'s> KeyCheck<'s> {
         }
         Explanation { side, causes, failing_probe: Some(surviving_request) }
     }
+}
+
+/// Returns whether a place belongs to a key or to the organization, and so concerns a principal's peers too.
+fn is_shared_by_peers(place: &Place) -> bool {
+    place.arn.contains(":kms:") || place.arn.contains(":organizations:")
 }

@@ -66,14 +66,15 @@ impl KeyCheck<'_> {
     /// Counts principals by their kind, as in `2 roles and 1 user`. The owner's root user is mentioned only if it is
     /// alone.
     fn describe(&self, principals: &[PrincipalUses<'_>]) -> String {
-        let has_resource_grants = resource_grants::count_on(&self.lost) > 0;
+        let has_resource_grants = self.lost.resource_grant_count > 0;
         let mut counts = BTreeMap::<Category, usize>::new();
         for PrincipalUses { comparison: Comparison { lost, .. }, peers, .. } in principals {
             let is_unused = self.outage.placeholders.remark(&lost.actor.name).is_some_and(|remark| remark.is_doubt);
             let category = match lost.actor.kind {
                 _ if has_resource_grants && resource_grants::is_only_holder(lost) => continue,
                 _ if is_unused => Category::Placeholder,
-                PrincipalKind::Root if !lost.is_cross_account() => continue,
+                _ if lost.actor.stands_for_account() && !lost.is_cross_account() => continue,
+                _ if lost.actor.stands_for_account() => Category::OtherAccount,
                 PrincipalKind::Root => Category::OtherAccount,
                 PrincipalKind::AssumedRole => Category::Role,
                 PrincipalKind::Service => Category::Service,
@@ -83,6 +84,10 @@ impl KeyCheck<'_> {
         }
 
         let text = list(counts.into_iter().map(|(category, number)| category.count(number)));
-        if text.is_empty() { "the root user".to_owned() } else { text }
+        if !text.is_empty() {
+            return text;
+        }
+        let has_unnamed_role = principals.iter().any(|principal| principal.comparison.lost.actor.own_state.is_some());
+        (if has_unnamed_role { "the account's roles" } else { "the root user" }).to_owned()
     }
 }

@@ -11,7 +11,7 @@
 //! | `grant KEY PRINCIPAL OPERATIONS` | `subset`, `equals`, `source`, `retiring` | Creates a grant |
 //! | `role NAME` | `attach` | Creates a role, with AWS managed policies |
 //! | `inline NAME STATEMENT`, `boundary NAME STATEMENT` | | Adds to a role's policy or permissions boundary |
-//! | `organization` | `unit=unknown` | Creates one with the account in `ou-a`, and 444455556666 in the root `r-a` |
+//! | `organization` | `unit=unknown`, `other-unit=unknown`, `manager` | Creates one with the account in `ou-a`, and 444455556666 in the root `r-a` |
 //! | `scp NAME TARGET STATEMENT`, `rcp NAME TARGET STATEMENT` | | Attaches a control policy |
 //! | `member ACCOUNT ORGANIZATION` | | Declares an account with an organization's ID or path |
 //! | `call KEY PRINCIPAL OPERATION` | `context`, `session-policy` | Records a successful call |
@@ -68,7 +68,8 @@ impl Script {
             apply(state, command::RaiseFeatureLevel { level: FEATURE_LEVEL_SUPPORTED });
         }
         let calls = RecordedCalls::default();
-        Self { cluster: Cluster { regions, states, unreachable: Vec::new(), calls, gaps: Vec::new(), now: NOW } }
+        let (unreachable, gaps, client_context) = Default::default();
+        Self { cluster: Cluster { regions, states, unreachable, calls, gaps, client_context, now: NOW } }
     }
 
     /// Runs a line in each of its Regions, and returns its output.
@@ -152,6 +153,7 @@ impl Script {
             accept_gaps: line.list("accept-gap"),
             defer_unknown: line.option("defer-unknown").is_some_and(parse),
             standby: line.pairs("standby").unwrap_or_default(),
+            client_context: line.list("client-context").iter().map(|text| parse(text)).collect(),
         };
         abbreviate(match check(&self.cluster, &request) {
             Ok(report) => format(&report),
@@ -383,7 +385,8 @@ fn extend_role(state: &mut State, line: &mut Line<'_>, policy_of: fn(&mut Role) 
 }
 
 fn new_organization(line: &mut Line<'_>) -> Organization {
-    let management_account = parse("999988887777");
+    let management_account = parse(line.option("manager").unwrap_or("999988887777"));
+    let other_units = (line.option("other-unit") != Some("unknown")).then(Vec::new);
     let units = match line.option("unit").unwrap_or("known") {
         "known" => Some(vec!["ou-a".to_owned()]),
         "unknown" => None,
@@ -393,7 +396,7 @@ fn new_organization(line: &mut Line<'_>) -> Organization {
         id: "o-a".to_owned(),
         root: "r-a".to_owned(),
         management_account,
-        members: [(account(), units), (parse("444455556666"), Some(Vec::new())), (management_account, None)].into(),
+        members: [(account(), units), (parse("444455556666"), other_units), (management_account, None)].into(),
         policies: Vec::new(),
         attachments: BTreeMap::new(),
         restricted_targets: [].into(),

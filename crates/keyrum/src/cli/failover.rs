@@ -11,10 +11,9 @@ use super::ClusterSelector;
 pub(crate) enum Failover {
     /// Show which uses of keys stop working if a Region is lost, and how to fix each cause
     ///
-    /// Every cryptographic request that works in the lost Region must work in a surviving one, by key ID and by each
-    /// alias. The command checks the given files, or else the selected cluster or that of this directory, or else the
-    /// project file, and changes nothing.
-    /// The flags that
+    /// Every cryptographic request or CreateGrant that works in the lost Region must work in a surviving one, by key ID
+    /// and by each alias. The command checks the given files, or else the selected cluster or that of this directory,
+    /// or else the project file, and changes nothing. The flags that
     /// select keys, principals and operations may be repeated, and accept the wildcard *.
     ///
     /// The exit status is 0 if every use of a key survives the loss of the Region, 1 if one breaks, 2 for invalid input
@@ -53,7 +52,7 @@ pub(crate) struct FailoverCheck {
     /// sns.amazonaws.com
     #[arg(long, value_name = "NAME")]
     pub(crate) principal: Vec<String>,
-    /// Check only this operation, such as Decrypt for a standby that only reads, or CreateGrant
+    /// Check only this operation, such as Decrypt for a standby that only reads. * selects all but CreateGrant
     #[arg(long, value_name = "NAME")]
     pub(crate) operation: Vec<String>,
     /// Accept that this key breaks, for example because it is regional on purpose
@@ -65,8 +64,8 @@ pub(crate) struct FailoverCheck {
     /// Accept that this principal's uses break, or cannot be checked
     #[arg(long, value_name = "NAME", help_heading = EXCEPTIONS)]
     pub(crate) accept_principal: Vec<String>,
-    /// Let the check pass although Keyrum cannot evaluate this resource, such as a custom resource. Copy NAME from the
-    /// report. Failures that the resource might repair, such as a missing replica, are accepted too, and listed
+    /// Let the check pass although Keyrum cannot evaluate this resource or policy, such as a custom resource. Copy NAME
+    /// from the report. Failures that the resource might repair, such as a missing replica, are accepted too, and listed
     #[arg(long, value_name = "NAME", help_heading = EXCEPTIONS)]
     pub(crate) accept_gap: Vec<String>,
     /// Let a Terraform plan pass although some values are known only after the apply. A break that does not depend on

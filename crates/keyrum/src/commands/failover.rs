@@ -74,6 +74,7 @@ async fn check(mut args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure>
         accept_gaps: args.accept_gap,
         defer_unknown: args.defer_unknown,
         standby: args.standby.iter().cloned().collect(),
+        client_context: std::mem::take(&mut args.deployment.emulation.client_context),
     };
     if request.standby.len() < args.standby.len() {
         return Err("--standby names a role twice; check one standby at a time, with --to".into());

@@ -76,6 +76,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         runs_command: false,
         first_use: false,
         is_disposable: false,
+        client_context: topology.emulation.client_context.clone(),
         provision: Arc::new(contents),
     };
     let cluster_id = data_dir.record().cluster_id.clone();

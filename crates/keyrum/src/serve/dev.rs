@@ -127,6 +127,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
 }
 
 /// Runs `work` on a temporary cluster that has a deployment's contents, one node in each Region and no endpoint.
+/// Its RSA keys have no usable material.
 pub(crate) async fn with_private_cluster<T>(
     deployment: Deployment,
     seed_options: SeedOptions,
@@ -146,6 +147,7 @@ pub(crate) async fn with_private_cluster<T>(
     world.tasks = tasks;
     let mut layout = Layout::for_dev(&args)?;
     layout.contents.summary = SummaryOutput::Discard;
+    layout.contents.skip_rsa_generation();
     let (mut topology, _) = build_topology(&args, &layout)?;
     // `work` examines the result of the deployment, not its progress.
     topology.emulation.hold_transient = None;
@@ -320,6 +322,7 @@ impl<'a> Assembly<'a> {
             runs_command,
             first_use: policy.is_enabled,
             is_disposable: self.args.is_disposable(),
+            client_context: self.topology.emulation.client_context.clone(),
             provision: contents,
         };
         Supervisor::new(self.world, dir, self.host.clone(), settings)

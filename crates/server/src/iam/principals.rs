@@ -39,7 +39,7 @@ pub(super) fn create_role(call: &mut Call<'_, '_>) -> IamResult {
         trust: trust_policy(call, "AssumeRolePolicyDocument")?,
         id: call.claim_name("AROA")?,
         account: call.account,
-        path: call.optional("Path").unwrap_or("/").to_owned(),
+        path: super::service_linked::ordinary_path(call)?,
         name: call.name.clone(),
         created: call.transaction.now(),
         tags: call.tags(),

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_state::{IamSettings, Identity, Role, SESSION_SECONDS_MIN};
+use keyrum_state::{IamSettings, Identity, Role, SERVICE_LINKED_PATH, SESSION_SECONDS_MIN};
 use serde_json::json;
 
 use super::call::{Call, IamResult};
@@ -13,7 +13,6 @@ use super::{EntityKind, invalid_input, no_such_entity, principals};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::MemberValue;
 
-const PATH_PREFIX: &str = "/aws-service-role/";
 const NAME_PREFIX: &str = "AWSServiceRoleFor";
 
 /// The services that are used with KMS: the service principal without `.amazonaws.com`, the role's name without
@@ -55,8 +54,8 @@ fn definition(principal: &str) -> Result<(&'static str, &'static str), ApiError>
     found.and_then(|(_, rest)| rest.split_once(' ')).ok_or_else(|| {
         let known: Vec<_> = rows().map(|(service, _)| service).collect();
         invalid_input(format!(
-            "Keyrum does not know the service-linked role of {principal}. Create it with CreateRole and the path \
-             {PATH_PREFIX}{principal}/, or name one of these services, followed by .amazonaws.com: {}.",
+            "Keyrum does not know the service-linked role of {principal}. Define it in an identity file, with the path \
+             {SERVICE_LINKED_PATH}{principal}/, or name one of these services, followed by .amazonaws.com: {}.",
             known.join(", ")
         ))
     })
@@ -76,7 +75,7 @@ pub(super) fn implied_role(call: &Call<'_, '_>) -> Result<Option<(String, String
         }
         _ => return Ok(None),
     };
-    Ok(Some((format!("{PATH_PREFIX}{service}/"), name)))
+    Ok(Some((format!("{SERVICE_LINKED_PATH}{service}/"), name)))
 }
 
 /// Returns the service, the role's name and the role's unique ID, which make up the ID of a deletion task.
@@ -102,11 +101,11 @@ pub(super) fn create(call: &mut Call<'_, '_>) -> IamResult {
     }
 
     let service = call.text("AWSServiceName");
-    let policy = format!("arn:{}:iam::aws:policy{PATH_PREFIX}{}", call.partition(), definition(service)?.1);
+    let policy = format!("arn:{}:iam::aws:policy{SERVICE_LINKED_PATH}{}", call.partition(), definition(service)?.1);
     let role = Role {
         id: call.claim_name("AROA")?,
         account: call.account,
-        path: format!("{PATH_PREFIX}{service}/"),
+        path: format!("{SERVICE_LINKED_PATH}{service}/"),
         name: call.name.clone(),
         created: call.transaction.now(),
         tags: BTreeMap::new(),
@@ -146,7 +145,18 @@ pub(super) fn deletion_status(call: &mut Call<'_, '_>) -> IamResult {
 }
 
 fn is_linked(entity: &Entity<'_>) -> bool {
-    entity.kind == EntityKind::Role && entity.path.starts_with(PATH_PREFIX) && entity.name.starts_with(NAME_PREFIX)
+    entity.kind == EntityKind::Role && entity.path.starts_with(SERVICE_LINKED_PATH)
+}
+
+/// Returns the path for CreateRole, unless it is that of a service-linked role. Another emulator's decision stands.
+pub(super) fn ordinary_path(call: &Call<'_, '_>) -> Result<String, ApiError> {
+    let path = call.optional("Path").unwrap_or("/");
+    if path.starts_with(SERVICE_LINKED_PATH) && !call.is_upstream() {
+        return Err(invalid_input(format!(
+            "Path prefix '{SERVICE_LINKED_PATH}' can only be used for AWS Service linked Roles"
+        )));
+    }
+    Ok(path.to_owned())
 }
 
 /// Rejects a request that would change what the service defines. Another emulator's decision stands.

@@ -108,8 +108,8 @@ impl ConditionSources<'_> {
 /// that owns the resource.
 ///
 /// `keyrum-authz` derives the condition keys that follow from the principal, and the principal's tags are in
-/// [`Caller::conditions`]. `tests/e2e/authorization/keys.tsv` lists all condition keys, and explains why some never have a
-/// value.
+/// [`Caller::conditions`]. `crates/failover/src/condition_keys.tsv` lists all condition keys, and explains why some never
+/// have a value.
 pub fn global_condition_values<'a>(
     state: &'a State,
     caller: &'a Caller,

@@ -18,33 +18,40 @@
 //! Developer Guide, "Resource control policies in AWS KMS".
 
 use keyrum_authz::{AppliedControlPolicy, ControlKind, NamedPrincipal, PolicyKind, service_of};
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, resource_of};
 
+use crate::Feature;
 use crate::records::caller::{Caller, SEED_FILE};
 use crate::records::identity::Role;
 use crate::records::key::Key;
 use crate::records::organization::Organization;
 use crate::state::State;
 
-impl Role {
-    /// Returns whether an AWS service owns the role. The path alone does not show that, because CreateRole accepts it.
-    pub fn is_service_linked(&self) -> bool {
-        self.path.starts_with("/aws-service-role/")
-            && self.trust.parsed(PolicyKind::Trust).is_some_and(|trust| {
-                trust.named_principals().all(|principal| matches!(principal, NamedPrincipal::Service(_)))
-            })
-    }
-}
+/// The start of the path of every service-linked role. AWS reserves it for them.
+pub const SERVICE_LINKED_PATH: &str = "/aws-service-role/";
 
 impl State {
     /// Returns the organization, unless a caller is exempt from all of its policies. `role` is that of the caller's
     /// session.
     pub(crate) fn organization_over(&self, caller: &Caller, role: Option<&Role>) -> Option<&Organization> {
         let organization = self.organization()?;
-        if caller.conditions.contains_key(SEED_FILE) || role.is_some_and(Role::is_service_linked) {
+        if caller.conditions.contains_key(SEED_FILE) || self.is_service_linked(caller, role) {
             return None;
         }
         Some(organization)
+    }
+
+    /// Returns whether a caller is the session of a role that an AWS service owns.
+    fn is_service_linked(&self, caller: &Caller, role: Option<&Role>) -> bool {
+        let has_path = role.is_some_and(|role| role.path.starts_with(SERVICE_LINKED_PATH));
+        if self.has(Feature::ServiceLinkedPaths) {
+            let undeclared_path = caller.undeclared_role().and_then(resource_of).and_then(|it| it.strip_prefix("role"));
+            return has_path || undeclared_path.is_some_and(|path| path.starts_with(SERVICE_LINKED_PATH));
+        }
+
+        let trust = || role?.trust.parsed(PolicyKind::Trust);
+        let is_service = |principal: &NamedPrincipal| matches!(principal, NamedPrincipal::Service(_));
+        has_path && trust().is_some_and(|trust| trust.named_principals().all(is_service))
     }
 
     /// Returns whether resource control policies apply to an action, on `key` if it has one.

@@ -34,7 +34,7 @@ pub(crate) fn strongest_grant(
 }
 
 /// Returns the key's grants that allow the caller to perform `action`, each with the way in which it names the caller.
-pub(crate) fn matching_grants<'s>(
+pub fn matching_grants<'s>(
     state: &'s State,
     key: KeyRef,
     requester: &Requester<'_>,
@@ -79,7 +79,7 @@ pub(crate) fn matching_grants<'s>(
 }
 
 /// Returns every name by which a grant can refer to the caller.
-fn grantee_names<'a>(state: &State, requester: &Requester<'a>) -> [Option<Cow<'a, str>>; 5] {
+pub fn grantee_names<'a>(state: &State, requester: &Requester<'a>) -> [Option<Cow<'a, str>>; 5] {
     // The unique ID of a role session has the form `ROLE_ID:SESSION_NAME`.
     let role_id = requester.unique_id.split_once(':').map(|(role, _)| role);
     let account_root_arn = match requester.kind {

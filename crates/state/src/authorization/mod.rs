@@ -7,7 +7,7 @@ mod arn_partition;
 mod arn_tests;
 mod binding;
 pub(crate) mod condition_keys;
-mod control_policies;
+pub(crate) mod control_policies;
 pub(crate) mod fallback;
 pub(crate) mod grant_lookup;
 pub(crate) mod resolved_caller;

@@ -134,6 +134,8 @@ pub enum Feature {
     ReservedAliasesIgnoreCase,
     /// A grant stores service principals as the request names them, and a name matches with or without the Region.
     StoredServiceNames,
+    /// A role's path alone shows whether it is service-linked, also if the role is not declared.
+    ServiceLinkedPaths,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -205,7 +207,8 @@ impl Feature {
             | Self::CountedPolicySize
             | Self::ExactPolicySpelling
             | Self::ReservedAliasesIgnoreCase
-            | Self::StoredServiceNames => const { supported(20) },
+            | Self::StoredServiceNames
+            | Self::ServiceLinkedPaths => const { supported(20) },
         }
     }
 

@@ -6,7 +6,8 @@ use std::assert_matches;
 use keyrum_authz::{ControlKind, DeniedReason};
 use keyrum_state::codec::{decode_events, encode_events};
 use keyrum_state::{
-    Caller, ControlPolicy, Event, Identity, IdentityRecord, KeyRef, NoConditions, Refusal, SEED_FILE, State, permit_key,
+    Caller, ControlPolicy, Event, Identity, IdentityRecord, KeyRef, NoConditions, Refusal, SEED_FILE, State,
+    UNDECLARED_ROLE, permit_key,
 };
 
 use crate::script::identities::{control_policy, parse_identity};
@@ -62,6 +63,19 @@ fn only_seed_files_and_service_linked_roles_are_exempt_from_both_kinds() {
         }
         let seed = Caller { conditions: [(SEED_FILE.to_owned(), Vec::new())].into(), ..caller(1) };
         assert_eq!(denial(&state, &seed, 1), None);
+    }
+}
+
+/// Catches a service-linked role that a control policy stops because of its trust policy, or because it is not declared.
+#[test]
+fn the_path_alone_shows_a_service_linked_role() {
+    let lines = ["CreateKey K1 policy=full", "PutIdentity organization r-a=scp:*", "RaiseFeatureLevel level=20"];
+    let state = state_after(&lines);
+    for (path, is_exempt) in [("/aws-service-role/a/", true), ("/a/aws-service-role/", false)] {
+        let mut session = Caller { arn: format!("arn:aws:sts::{}:assumed-role/r/s", account(1)), ..caller(1) };
+        let arn = format!("arn:aws:iam::{}:role{path}r", account(1));
+        session.conditions.insert(UNDECLARED_ROLE.to_owned(), vec![arn]);
+        assert_eq!(denial(&state, &session, 1).is_none(), is_exempt, "{path}");
     }
 }
 

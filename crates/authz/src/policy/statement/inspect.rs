@@ -60,10 +60,16 @@ impl Statement {
         }
     }
 
-    /// Returns the operator and the lowercase key of every condition that a request does not meet.
-    pub fn unmet_conditions(&self, request: &AuthorizationRequest<'_>, owner: AccountId) -> Vec<(&str, &str)> {
+    /// Returns the operator and the lowercase key of every condition that a request does not meet. A key policy does not
+    /// see the key's tags and aliases.
+    pub fn unmet_conditions(
+        &self,
+        request: &AuthorizationRequest<'_>,
+        owner: AccountId,
+        is_in_key_policy: bool,
+    ) -> Vec<(&str, &str)> {
         let mut view = RequestView::new(request, owner);
-        if self.principals.is_some() {
+        if is_in_key_policy {
             view = view.for_resource_policy(false);
         }
         let unmet = self.conditions.iter().filter(|condition| !condition.holds(&view, self.deny));
