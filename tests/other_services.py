@@ -150,12 +150,38 @@ class Forwarding(InFrontOfMoto):
             urllib.request.urlopen(self.endpoint + path, b'{"action": "restart"}')
             self.assertEqual(self.client("s3").list_buckets()["Buckets"], [])
 
-    def test_ignored_iam_writes_and_keys_are_logged_once(self):
+    def test_ignored_keys_are_logged_once(self):
         for name in ("one", "two"):
-            self.client("iam").create_user(UserName=name)
             self.client("sns").create_topic(Name=name, Attributes={"KmsMasterKeyId": "alias/topics"})
         log = self.log.read_text()
-        self.assertEqual((log.count("--enforce-iam"), log.count("names a KMS key")), (1, 1), log)
+        self.assertEqual(log.count("names a KMS key"), 1, log)
+
+    def test_a_tag_search_finds_the_resources_of_its_type(self):
+        """Catches a search for keys that goes to the upstream, and one for buckets that does not."""
+        tagging = self.client("resourcegroupstaggingapi")
+        key = self.client("kms").create_key()["KeyMetadata"]["Arn"]
+        tagging.tag_resources(ResourceARNList=[key], Tags={"team": "orders"})
+        self.client("s3").create_bucket(Bucket="tagged")
+        self.client("s3").put_bucket_tagging(Bucket="tagged", Tagging={"TagSet": [{"Key": "team", "Value": "orders"}]})
+        for kind, arn in (("kms", key), ("s3", "arn:aws:s3:::tagged")):
+            found = tagging.get_resources(ResourceTypeFilters=[kind], TagFilters=[{"Key": "team"}])
+            self.assertEqual([item["ResourceARN"] for item in found["ResourceTagMappingList"]], [arn])
+
+    def test_errors_name_both_accounts(self):
+        """Catches a user in moto's account that is root or fails without a hint, and its role as root in Keyrum's."""
+        iam, key = self.client("iam"), self.client("kms").create_key()["KeyMetadata"]
+        iam.create_user(UserName="elsewhere")
+        kms = self.client("kms", credentials=iam.create_access_key(UserName="elsewhere")["AccessKey"])
+        both = "account 123456789012, but the cluster's account is 000000000000"
+        for name in (key["KeyId"], key["Arn"]):
+            with self.assertRaisesRegex(ClientError, both):
+                kms.describe_key(KeyId=name)
+
+        trust = policy(Action="sts:AssumeRole", Principal={"AWS": "123456789012"})
+        iam.create_role(RoleName="elsewhere", AssumeRolePolicyDocument=trust)
+        for account in ("000000000000", "123456789012"):
+            with self.assertRaisesRegex(ClientError, both):
+                self.client("sts").assume_role(RoleArn=f"arn:aws:iam::{account}:role/elsewhere", RoleSessionName="ci")
 
     def test_the_health_document_lists_both_sides(self):
         health = urllib.request.urlopen(self.endpoint + "/_localstack/health").read().decode()
@@ -176,7 +202,7 @@ class RegionOutage(InFrontOfMoto):
 
     @contextlib.contextmanager
     def outage(self, mode="unavailable"):
-        self.fault(["outage", "us-east-1", "--all-services", "--mode", mode])
+        self.fault(["outage", "us-east-1", "--mode", mode])
         try:
             yield
         finally:
@@ -268,8 +294,8 @@ class SecretFailoverExample(unittest.TestCase):
         self.assertRegex(done.stdout, "cannot read the secret api-token: us-east-1: .*ServiceUnavailable")
 
     def test_it_passes_after_each_change_in_its_readme(self):
-        """Catches a fix that does not work, and a bug that a plain outage would reveal too."""
-        for old, new in (("REGIONS[:1]", "REGIONS"), (", all_services=True", "")):
+        """Catches a fix that does not work, and a bug that an outage of KMS alone would reveal too."""
+        for old, new in (("REGIONS[:1]", "REGIONS"), ('outage("us-east-1")', 'outage("us-east-1", kms_only=True)')):
             with self.subTest(old):
                 done = self.run_example(old, new)
                 self.assertEqual(done.returncode, 0, done.stdout)

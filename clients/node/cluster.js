@@ -613,8 +613,8 @@ class Cluster {
 
   /**
    * Takes a Region down, for clients and for the other Regions. The default mode is `unavailable`.
-   * With `kmsOnly`, STS and IAM stay up. With `allServices`, the Region's requests that `--forward` passes to another
-   * emulator fail too.
+   * With `kmsOnly`, only KMS fails. `allServices: false` spares the requests that `--forward` passes to another
+   * emulator.
    * @overload
    * @param {string} region
    * @param {OutageMode | { mode?: OutageMode, kmsOnly?: boolean, allServices?: boolean }} [mode]

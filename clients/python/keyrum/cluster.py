@@ -395,15 +395,15 @@ class Cluster:
         mode: Literal["unavailable", "503", "refused", "hanging"] = "unavailable",
         *,
         kms_only: bool = False,
-        all_services: bool = False,
+        all_services: bool | None = None,
     ) -> FaultScope:
         """Take a Region down, for clients and for the other Regions.
 
         mode: `unavailable` or `503` responds with HTTP status 503, `refused` resets the connection, and `hanging`
             sends no response.
-        kms_only: keep STS and IAM up. By default they fail too.
-        all_services: also fail the Region's requests that `--forward` passes to another emulator, such as those of S3.
-            This cannot be combined with `kms_only`.
+        kms_only: keep STS, IAM and the forwarded services up. By default they fail too.
+        all_services: `False` spares the requests that `--forward` passes to another emulator, such as those of S3.
+            `True` requires that flag.
         """
         return self._inject(fault="outage", region=region, mode=mode, kms_only=kms_only, all_services=all_services)
 

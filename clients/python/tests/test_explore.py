@@ -287,7 +287,7 @@ import botocore.config, botocore.exceptions, pytest
 
 def test_it(keyrum_cluster):
     s3 = keyrum_cluster.client("s3", config=botocore.config.Config(retries={"total_max_attempts": 1}, read_timeout=10))
-    with keyrum_cluster.outage("us-east-1", all_services=True):
+    with keyrum_cluster.outage("us-east-1"):
         with pytest.raises(botocore.exceptions.ClientError, match="ServiceUnavailable"):
             s3.list_buckets()
     with keyrum_cluster.outage("us-east-1", "refused", all_services=True):
@@ -303,6 +303,38 @@ def test_an_outage_of_all_services_applies_in_a_rerun(pytester: pytest.Pytester)
         flags = f"keyrum_flags=--forward http://127.0.0.1:{upstream.getsockname()[1]}"
         result = pytester.runpytest_subprocess("--keyrum-explore", "-o", flags)
     result.stdout.fnmatch_lines(["keyrum explore: 1 without KMS calls"])
+
+
+SECRET_IN_ONE_REGION = """
+import boto3, botocore.config, botocore.exceptions
+
+def test_it(keyrum_cluster):
+    config = botocore.config.Config(retries={"total_max_attempts": 1})
+    try:
+        boto3.client("kms", "us-east-1", config=config).list_keys()
+    except botocore.exceptions.ClientError:
+        boto3.client("kms", "eu-west-1").list_keys()
+    try:
+        keyrum_cluster.client("s3", "us-east-1", config=config).list_buckets()
+    except botocore.exceptions.ClientError as error:
+        # Nothing listens at the upstream's address, so this error shows that the request was forwarded.
+        assert error.response["Error"]["Code"] == "BadGateway"
+"""
+
+
+@pytest.mark.parametrize(("all_services", "failed"), [("true", 1), ("false", 0)])
+def test_the_explorers_outage_fails_forwarded_services(
+    pytester: pytest.Pytester, all_services: str, failed: int
+) -> None:
+    """Catches a failover that passes although it needs another service in the lost Region."""
+    pytester.makepyfile(SECRET_IN_ONE_REGION)
+    with socket.socket() as upstream:
+        upstream.bind(("127.0.0.1", 0))
+        flags = f"keyrum_flags=--forward http://127.0.0.1:{upstream.getsockname()[1]}"
+        explorer = ["--fault=outage", "--must-fail-over=us-east-1/ListKeys/0", f"--all-services={all_services}"]
+        arguments = [f"--keyrum-explore-arg={argument}" for argument in explorer]
+        result = pytester.runpytest_subprocess("--keyrum-explore", "-o", flags, *arguments)
+    result.assert_outcomes(passed=1 - failed, failed=failed)
 
 
 def test_xdist_is_rejected_under_the_explorer(pytester: pytest.Pytester) -> None:

@@ -193,18 +193,18 @@ impl Cluster {
         }
     }
 
-    /// Fails KMS, STS and IAM in a Region, and partitions it from the other Regions, until the guard is dropped.
+    /// Fails KMS, STS, IAM and the forwarded services in a Region, and partitions it from the other Regions, until the
+    /// guard is dropped.
     pub fn outage(&self, region: &str, mode: OutageMode) -> Result<FaultGuard<'_>, Error> {
         self.inject_outage(json!({}), region, mode)
     }
 
-    /// Works like [`outage`](Self::outage), but STS and IAM stay up.
+    /// Works like [`outage`](Self::outage), but fails only KMS.
     pub fn kms_outage(&self, region: &str, mode: OutageMode) -> Result<FaultGuard<'_>, Error> {
         self.inject_outage(json!({ "kms_only": true }), region, mode)
     }
 
-    /// Works like [`outage`](Self::outage), and also fails the requests that `--forward` passes to another emulator, if
-    /// they are signed for the Region.
+    /// Works like [`outage`](Self::outage), but causes a notice if the cluster runs without `--forward`.
     pub fn all_services_outage(&self, region: &str, mode: OutageMode) -> Result<FaultGuard<'_>, Error> {
         self.inject_outage(json!({ "all_services": true }), region, mode)
     }

@@ -151,7 +151,7 @@ impl Backend {
             "outage" => {
                 let InRegion { region } = parse_body(body)?;
                 let mode = OutageMode::default();
-                self.inject(FaultSpec::Outage { region, mode, kms_only: false, all_services: false }).await
+                self.inject(FaultSpec::Outage { region, mode, kms_only: false, all_services: None }).await
             }
             "lag" => {
                 let InRegion { region } = parse_body(body)?;

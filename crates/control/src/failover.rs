@@ -67,7 +67,7 @@ async fn forwarded_gaps(world: &World, cluster: &RunningCluster) -> Vec<Gap> {
             Marker::Identities => (
                 &[GapKind::Permissions],
                 "Users, roles or policies went to the emulator behind --forward. Keyrum has them only if they are \
-                 created through the IAM API, in a cluster with --enforce-iam",
+                 created through the IAM API, as AWS would accept them",
             ),
             Marker::Stacks => (
                 &[GapKind::Key, GapKind::Permissions],

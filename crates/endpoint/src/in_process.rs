@@ -140,6 +140,14 @@ impl LocalNodes {
         Ok(KeyAndCallerNames::resolve(&*chosen.node, &context, &input))
     }
 
+    /// Adds to an error what the upstream's IAM has to do with it.
+    fn explain(&self, error: ApiError) -> ApiError {
+        match &self.upstream {
+            Some(upstream) => upstream.explain(error),
+            None => error,
+        }
+    }
+
     /// Waits until the gate lets requests use a Region.
     async fn wait_for_region(&self, region: Option<&str>) -> Result<(), ApiError> {
         match self.gate.clone().and_then(|gate| gate.prepare(region)) {

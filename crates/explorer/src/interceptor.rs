@@ -10,17 +10,20 @@
 //! produce a *slow transition*. In an outage, the cluster also partitions the Region from the others.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
 use hyper::{Request, Response};
 use keyrum_control::api::parse_call_filter;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::faults::{FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, parse_body, respond};
-use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog, NO_RESPONSE, OtherFailure};
+use keyrum_endpoint::api_faults::{
+    ApiFault, ApiFaultEffect, ApiFaultInjection, ApiFaults, CallLog, NO_RESPONSE, OtherFailure,
+};
 use keyrum_endpoint::hook_response;
 use keyrum_endpoint::route::classify;
 use keyrum_lab::workload::recorder::Recorder;
@@ -89,6 +92,8 @@ pub(crate) struct Effects {
     cluster_fault: tokio::sync::Mutex<Option<u64>>,
     /// The operators (simulated administrators) that have each disabled a key, and can enable it again.
     disabled_keys: Mutex<Vec<Operator>>,
+    /// The outages of the forwarded services, one for each Region that is down.
+    forwarded_faults: Arc<ApiFaults>,
     /// The cluster's real response to a listing that got the `short-page` fault.
     complete_page: Mutex<Option<Value>>,
     /// The calls since the last reset, as the command saw them. The cluster's own log lacks the calls that the
@@ -313,10 +318,9 @@ impl Interceptor {
                 if let Some(partition) = self.region_partition_fault(&call.observed) {
                     self.inject(partition).await;
                 }
-                match fault {
-                    Fault::Outage => (OutageMode::Unavailable.api_effect(), None),
-                    _ => (OutageMode::Refused.api_effect(), None),
-                }
+                let mode = if fault == Fault::Outage { OutageMode::Unavailable } else { OutageMode::Refused };
+                self.fail_forwarded(&call.observed, mode);
+                (mode.api_effect(), None)
             }
             Fault::Silence => {
                 // Withhold the response until the client gives up or the command ends.
@@ -455,11 +459,32 @@ impl Interceptor {
     /// a rotation and a new primary stay.
     pub(crate) async fn heal(&self) {
         self.clear_fault().await;
+        self.effects.forwarded_faults.clear(None);
         let disabled_keys = std::mem::take(&mut *lock(&self.effects.disabled_keys));
         for operator in disabled_keys {
             // Ignore an error, because the command may have scheduled the key for deletion.
             let _ = operator.call_on_key("EnableKey").await;
         }
+    }
+
+    /// Begins the outage of the forwarded services in a call's Region, unless it has begun.
+    fn fail_forwarded(&self, observed: &ObservedCall, mode: OutageMode) {
+        let faults = &self.effects.forwarded_faults;
+        let region = observed.summary.region.parse().ok();
+        if faults.active().iter().all(|active| active.fault.region != region) {
+            let fault = ApiFault { all_services: true, ..ApiFault::for_region(mode.api_effect(), region) };
+            let injection = ApiFaultInjection { number: FAULT_NUMBER, fault, times: None, for_ms: None };
+            faults.inject(injection).expect("an outage is a valid fault");
+        }
+    }
+
+    /// Returns the faults that apply to a request for a forwarded service, or `None` if it is a set-up call.
+    pub(crate) fn forwarded_faults(&self, request: &Parts) -> Option<Arc<ApiFaults>> {
+        let agent = request.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+        let is_setup = agent.is_some_and(|agent| agent.contains(SETUP_AGENT))
+            || *self.effects.has_ended.borrow()
+            || lock(&self.observations).is_setup;
+        (!is_setup).then(|| self.effects.forwarded_faults.clone())
     }
 
     /// Returns the fault that partitions a call's Region from the other Regions, or `None` if there is only one Region.
@@ -558,6 +583,7 @@ impl Interceptor {
                 let (reset_sender, reset_finished) = oneshot::channel();
                 // Forget the explorer's fault in the cluster, which the session is about to restore.
                 *self.effects.cluster_fault.lock().await = None;
+                self.effects.forwarded_faults.clear(None);
                 if self.resets.send(reset_sender).is_err() || reset_finished.await.is_err() {
                     return hook_response(respond(Err(HttpError(503, "the run is over".to_owned()))));
                 }

@@ -45,14 +45,14 @@ pub struct ExploreOptions {
     /// The file of `--json-file`.
     pub json: Option<PathBuf>,
     pub forward: Option<UpstreamUrl>,
+    /// Whether an outage leaves the forwarded services up, as with `--all-services=false`.
+    pub spares_forwarded: bool,
     /// The project file, whose settings are among `cluster_flags`.
     pub project: Option<PathBuf>,
     /// The flags that `keyrum dev` and the explorer have in common, each as one `--NAME=VALUE`.
     pub cluster_flags: Vec<OsString>,
     /// The flags with which another exploration in this directory gets the same `cluster_flags`.
     pub replay_flags: Vec<OsString>,
-    /// The value of `--enforce-iam` among the arguments of `keyrum dev`, if they have one.
-    pub enforce_iam: Option<bool>,
     /// The account of undeclared access keys.
     pub account: Option<keyrum_types::AccountId>,
     pub dev_args: Vec<OsString>,
@@ -116,6 +116,9 @@ impl ExploreOptions {
         let mut flags: Vec<String> = self.replay_flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
         flags.extend(self.dev_args.iter().map(|argument| format!("--dev-arg={}", argument.to_string_lossy())));
         flags.extend(self.forward.iter().map(|url| format!("--forward={url}")));
+        if self.spares_forwarded {
+            flags.push("--all-services=false".to_owned());
+        }
         flags.extend(self.setup.iter().map(|setup| format!("--setup={setup}")));
         flags.extend(self.check.iter().map(|check| format!("--check={check}")));
         if let Some(SessionRequest { role, source_arn, .. }) = &self.role {

@@ -23,7 +23,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use http_body_util::Full;
@@ -34,7 +34,7 @@ use keyrum_control::discovery::client_environment::{ClientEnvironment, EXPLORE_V
 use keyrum_control::discovery::own_identity::OwnIdentity;
 use keyrum_control::http::{HttpError, respond};
 use keyrum_control::role_session::SessionRequest;
-use keyrum_endpoint::forward::{Upstream, localstack_enforces_iam};
+use keyrum_endpoint::forward::Upstream;
 use keyrum_endpoint::hook_response;
 use keyrum_lab::experiment::{Call, Experiment, OutputLine};
 use keyrum_lab::history_checks;
@@ -214,7 +214,9 @@ impl ActiveRun {
 
 /// Passes each request to the current run's handler. The endpoint's URL stays the same across runs, because a set-up
 /// command may store it.
+#[derive(Default)]
 struct CurrentRun {
+    interceptor: Mutex<Weak<Interceptor>>,
     /// `None` between two runs.
     handler: Mutex<Option<Arc<dyn Handler>>>,
     /// The emulator of the other AWS services, if `--forward` names one.
@@ -272,16 +274,14 @@ impl ExploreSession {
         options: &ExploreOptions,
         job: usize,
     ) -> Result<Self, Failure> {
-        // Start the endpoint's server. If IAM policies are enforced, IAM requests must go through the cluster.
-        let enforces_iam = options.enforce_iam.unwrap_or_else(localstack_enforces_iam);
-        let upstream =
-            |url| Upstream::new(url, world.network.clone(), &cluster.address.data_dir).enforcing_iam(enforces_iam);
-        let current =
-            Arc::new(CurrentRun { handler: Mutex::default(), upstream: options.forward.clone().map(upstream) });
+        // Start the endpoint's server.
+        let upstream = |url| Upstream::new(url, world.network.clone(), &cluster.address.data_dir);
+        let current = Arc::new(CurrentRun { upstream: options.forward.clone().map(upstream), ..CurrentRun::default() });
         let mut server_options = Options::default();
         if options.forward.is_some() {
             let cluster_url = cluster.address.url.to_string().parse()?;
-            server_options.forwarder = Some(Arc::new(ClusterForwarder(upstream(cluster_url))));
+            let current = (!options.spares_forwarded).then(|| current.clone());
+            server_options.forwarder = Some(Arc::new(ClusterForwarder { cluster: upstream(cluster_url), current }));
         }
 
         let bind = options.bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
@@ -453,6 +453,7 @@ impl ExploreSession {
             RecordingEndpoint::new(interceptor.clone(), recorder.clone(), first_region, self.accounts.clone())
                 .with_default_account(self.default_account);
         *lock(&self.current.handler) = Some(Arc::new(endpoint));
+        *lock(&self.current.interceptor) = Arc::downgrade(&interceptor);
         interceptor
     }
 

@@ -262,6 +262,7 @@ impl Note {
 
     /// Returns the notes in a stack record.
     pub fn all_in(stacks: &Stacks) -> impl Iterator<Item = Self> {
-        stacks.iter().filter(|entry| Self::is_entry(entry)).map(Self::of_entry)
+        let is_note = |entry: &&StackResource| Self::is_entry(entry) && entry.account_of_role_entry().is_none();
+        stacks.iter().filter(is_note).map(Self::of_entry)
     }
 }

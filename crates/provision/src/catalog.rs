@@ -43,6 +43,8 @@ pub struct Catalog {
     pub warnings: Vec<(Position, String)>,
     /// The users and roles of the stacks' accounts that a policy names, but no template defines, by ARN.
     pub unknown_principals: BTreeMap<String, Position>,
+    /// The stack record's entries that say which roles can be assumed. They are set once all files have been read.
+    pub(crate) role_entries: Vec<keyrum_state::StackResource>,
 }
 
 impl Catalog {

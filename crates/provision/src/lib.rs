@@ -21,6 +21,7 @@ mod error;
 pub mod first_use;
 mod install;
 mod key_list;
+mod mentioned_roles;
 mod position;
 mod seed_file;
 mod sources;

@@ -21,6 +21,7 @@ use crate::description::{DescribedKey, Description};
 use crate::error::SeedFileError;
 use crate::install::group_by_region;
 use crate::key_list;
+use crate::mentioned_roles::MentionedRoles;
 use crate::position::Position;
 use crate::stack_names::StackFiles;
 use crate::template::{self, Problem, TemplateSource};
@@ -113,6 +114,7 @@ pub(crate) fn read(
     let mut templates = Vec::new();
     let mut documents = Vec::new();
     let mut total_bytes = 0;
+    let mut mentioned = MentionedRoles::default();
     for source in sources {
         if let Some(region) = &source.region {
             let at = Position::new(&source.path, 1);
@@ -125,6 +127,7 @@ pub(crate) fn read(
         }
 
         let text = read_text(&source.path)?;
+        mentioned.scan(&text);
         total_bytes += text.len();
         if total_bytes > TOTAL_BYTES_MAX {
             let problem =
@@ -174,7 +177,18 @@ pub(crate) fn read(
 
     description.settle_assumed_keys();
     check(&description, defaults)?;
+    scan_included_templates(&mut mentioned, &description, sources);
+    description.catalog.role_entries = mentioned.into_entries(&description);
     Ok((description, stack_files))
+}
+
+/// Adds the roles that the templates of nested stacks and of a `cdk.out` directory mention.
+fn scan_included_templates(mentioned: &mut MentionedRoles, description: &Description, sources: &[SeedSource]) {
+    let files = description.catalog.stacks.iter().map(|stack| &stack.file);
+    for file in files.filter(|file| file.is_file() && sources.iter().all(|source| source.path != **file)) {
+        // The template's reader has just read this file, and reports its errors.
+        mentioned.scan(&read_text(file).unwrap_or_default());
+    }
 }
 
 /// Gives an empty file the gap of an empty state. It does not become a stack, or an update would remove that stack's

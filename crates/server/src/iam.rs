@@ -12,6 +12,7 @@ mod call;
 mod entity;
 mod groups;
 mod instance_profiles;
+mod not_applied;
 mod operations;
 mod parameters;
 mod permissions;
@@ -33,6 +34,7 @@ use crate::protocol::error::ApiError;
 use crate::protocol::query::{self, Form, Format, MemberValue, Members};
 use crate::sigv4::SignatureClaim;
 use call::Call;
+pub use not_applied::Denial;
 pub use operations::Operation;
 pub use upstream::{UpstreamWrite, classify_upstream_write};
 
@@ -123,7 +125,7 @@ impl Request {
             let message = format!(
                 "Keyrum does not implement the IAM operation {action:.64}. It serves users, groups, roles, instance \
                  profiles, access keys, policies and tags in version {API_VERSION} of the API. For the rest of IAM, \
-                 run another emulator behind `keyrum dev --forward URL --enforce-iam`."
+                 run another emulator behind `keyrum dev --forward URL`."
             );
             ApiError::client("InvalidAction", message)
         })?;

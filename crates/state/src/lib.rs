@@ -47,7 +47,7 @@ pub use authorization::condition_keys::{
     NoConditions, RECORDED_CALLED_VIA, RequestConditions, encryption_context_values, global_condition_values,
 };
 pub use authorization::control_policies::SERVICE_LINKED_PATH;
-pub use authorization::fallback::{ClaimedName, Enforcement, NoFallback, looks_issued};
+pub use authorization::fallback::{ClaimedName, Enforcement, NOT_APPLIED, NoFallback, looks_issued};
 pub use authorization::grant_lookup::{grantee_names, matching_grants};
 pub use authorization::resolved_caller::ResolvedCaller;
 pub use authorization::trace::{AuthorizationTrace, DeniedCheck};

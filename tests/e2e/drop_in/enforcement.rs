@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::iam::{TRUST, allow, create_user, credentials_in, elements, iam, iam_as, root, sts_as};
 use super::roles::{call_as, send_signed, start_session};
-use super::{DEFAULT_REGION, control, small_cluster};
+use super::{DEFAULT_REGION, control, small_cluster, write_file};
 
 async fn put_policy(dev: &Dev, name: &str, document: &str) {
     iam(dev, &format!("PutUserPolicy&UserName=ada&PolicyName={name}&{document}")).await;
@@ -36,6 +36,41 @@ async fn enforcement_checks_the_permissions_that_create_key_implies() {
         iam(&dev, "DeleteUserPolicy&UserName=ada&PolicyName=implied").await;
         let second = call_as(&dev, &ada, DEFAULT_REGION, "CreateKey", &json!({ "MultiRegion": true })).await;
         assert_eq!(second.status, 200);
+    }
+}
+
+/// Catches a misspelled role that gets the root user's permissions beside a template's roles, also in a new Region or
+/// after a reset. Also catches a role that is rejected although a file mentions it, or although it is in another account.
+#[tokio::test]
+async fn seed_files_reject_a_misspelled_role() {
+    let template = r#"
+Parameters: {Team: {Type: String, Default: audit}}
+Resources:
+  Role:
+    Type: AWS::IAM::Role
+    Properties:
+      RoleName: orders
+      AssumeRolePolicyDocument:
+        Statement: [{Effect: Allow, Principal: {AWS: !Sub "arn:aws:iam::000000000000:role/${Team}"}, Action: "sts:*"}]
+  Function:
+    Type: AWS::Lambda::Function
+    Properties: {Role: !Sub "arn:aws:iam::${AWS::AccountId}:role/lambda"}
+"#;
+    let dir = tempfile::tempdir().unwrap();
+    let dev = small_cluster(&["--seed-file", &write_file(&dir, "app.yaml", template)]).await;
+    for region in [DEFAULT_REGION, "ap-south-1"] {
+        for (role, is_admitted) in [
+            ("000000000000:role/order", false),
+            ("000000000000:role/audit", true),
+            ("000000000000:role/lambda", true),
+            ("111122223333:role/order", true),
+        ] {
+            let form = format!("AssumeRole&RoleSessionName=app&RoleArn=arn:aws:iam::{role}");
+            let response = sts_as(&dev, &root(), region, &form).await;
+            let expected = if is_admitted { "SessionToken" } else { "the seed files define" };
+            assert!(response.text().contains(expected), "{role} in {region}: {}", response.text());
+        }
+        control(&dev, "POST", "reset", json!({})).await;
     }
 }
 

@@ -8,7 +8,9 @@ use keyrum_tests::http::RawRequest;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{DEFAULT_REGION, call_ok, control, small_cluster, unsigned_request};
+use super::iam::{TRUST, allow, iam};
+use super::roles::{call_as, start_session};
+use super::{ACCOUNT, DEFAULT_REGION, call_ok, control, small_cluster, unsigned_request};
 
 /// Starts a cluster that forwards to the returned listener.
 async fn start_with_upstream() -> (Dev, Box<dyn Listener>) {
@@ -85,7 +87,7 @@ async fn forwarded_roles_are_unchecked() {
     let result = async |request| control(&dev, "POST", "failover/check", request).await["result"].take();
     assert_eq!(result(json!({})).await, "ok");
 
-    tokio::join!(super::iam::iam(&dev, "CreateRole&RoleName=app"), async {
+    tokio::join!(iam(&dev, "CreateRole&RoleName=app"), async {
         let (mut upstream, _) = listener.accept().await.unwrap();
         read_until(&mut upstream, "RoleName=app").await;
         send(&mut upstream, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await;
@@ -127,12 +129,12 @@ async fn get_object(dev: &Dev, region: &str) -> BoxStream {
 }
 
 /// Catches an outage of all services that lets a request reach the upstream or fails another Region's, hanging requests
-/// that use up the 256 forwarding slots, and a plain outage that fails forwarded requests or does not mention them.
+/// that use up the 256 forwarding slots, and an outage that fails forwarded requests although it must spare them.
 /// Also catches a failed request that a test's report would omit.
 #[tokio::test]
 async fn an_outage_of_all_services_fails_forwarded_requests() {
     let (dev, mut listener) = start_with_upstream().await;
-    let outage = async |mode: &str, all_services: bool| {
+    let outage = async |mode: &str, all_services: Option<bool>| {
         control(&dev, "DELETE", "faults", json!({})).await;
         let fault = json!({ "fault": "outage", "region": DEFAULT_REGION, "mode": mode, "all_services": all_services });
         control(&dev, "POST", "faults", fault).await["message"].to_string()
@@ -145,18 +147,18 @@ async fn an_outage_of_all_services_fails_forwarded_requests() {
         assert_eq!(read_until(&mut client, "\r\n").await, "HTTP/1.1 200 OK\r\n");
     };
 
-    assert!(outage("unavailable", false).await.contains("keep working"));
+    assert!(outage("unavailable", Some(false)).await.contains("of KMS, STS, IAM"));
     assert_next_forwarded(DEFAULT_REGION).await;
 
-    assert!(!outage("unavailable", true).await.contains("keep working"));
+    assert!(outage("unavailable", None).await.contains("all forwarded services"));
     let response = read_until(&mut get_object(&dev, DEFAULT_REGION).await, "</Error>").await;
     assert!(response.starts_with("HTTP/1.1 503") && response.contains("<Code>ServiceUnavailable<"), "{response}");
 
-    outage("refused", true).await;
+    outage("refused", None).await;
     let reset = get_object(&dev, DEFAULT_REGION).await.read_u8().await.unwrap_err();
     assert_eq!(reset.kind(), std::io::ErrorKind::ConnectionReset);
 
-    outage("hanging", true).await;
+    outage("hanging", None).await;
     let mut hanging = Vec::new();
     for _ in 0..260 {
         hanging.push(get_object(&dev, DEFAULT_REGION).await);
@@ -200,7 +202,7 @@ async fn a_change_that_was_not_applied_leaves_a_marker() {
     let marker = dev.ready.data().join("forwarded-iam");
 
     let client = async {
-        super::iam::iam(&dev, "CreateUser&UserName=app").await;
+        iam(&dev, "CreateUser&UserName=app").await;
         assert!(!marker.exists());
 
         let caller = Credentials::new("test", "test", None, None, "tests");
@@ -211,6 +213,39 @@ async fn a_change_that_was_not_applied_leaves_a_marker() {
         let reset = unsigned_request("POST", "/_localstack/state/reset", "");
         assert_eq!(reset.send(&dev.ready.endpoint).await.unwrap().status, 200);
         assert!(!marker.exists());
+    };
+    tokio::select! {
+        biased;
+        () = client => {}
+        () = accept_everything(listener) => panic!("the upstream has stopped"),
+    }
+}
+
+/// Catches a forwarded role that is the root user in KMS or keeps its permissions after a change that Keyrum could not
+/// copy, and a call that fails because of that.
+#[tokio::test]
+async fn forwarded_roles_have_their_own_permissions() {
+    let (dev, listener) = start_with_upstream().await;
+    let list_keys = async |role: &str| {
+        let (_, session) = start_session(&dev, "AssumeRole", &format!("arn:aws:iam::{ACCOUNT}:role/{role}"), "").await;
+        call_as(&dev, &session, DEFAULT_REGION, "ListKeys", &json!({})).await.text()
+    };
+
+    let client = async {
+        iam(&dev, &format!("CreateRole&RoleName=app&AssumeRolePolicyDocument={TRUST}")).await;
+        assert!(list_keys("app").await.contains("AccessDenied"));
+        iam(&dev, &format!("PutRolePolicy&RoleName=app&PolicyName=list&{}", allow("kms:ListKeys", "*"))).await;
+        assert!(list_keys("app").await.contains("Keys\":"));
+
+        for (role, write) in [
+            ("app", "PutRolePolicy&RoleName=app&PolicyName=broken&PolicyDocument=x"),
+            ("app", "AnOperationOfNextYear&RoleName=app"),
+            ("placeholder", "CreateRole&RoleName=placeholder&AssumeRolePolicyDocument={}"),
+        ] {
+            iam(&dev, write).await;
+            let error = list_keys(role).await;
+            assert!(error.contains("AccessDenied") && error.contains("could not copy"), "{write}: {error}");
+        }
     };
     tokio::select! {
         biased;

@@ -50,12 +50,6 @@ pub(super) fn outage(api_fault: &str) -> String {
     format!("{api_fault}, which is cut from the other Regions")
 }
 
-/// Says which services keep working during an outage, if the user may expect them to fail.
-pub(super) fn spared_by_outage(active: &ActiveApiFault) -> Option<&'static str> {
-    let spares_forwarded = active.has_upstream && !active.fault.all_services;
-    spares_forwarded.then_some("Forwarded services, such as S3, keep working; to fail them too, use --all-services")
-}
-
 /// Returns the message for an injected fault, which ends with when or how the fault is cleared.
 pub(super) fn injected(number: u64, description: &str, for_ms: Option<u64>) -> String {
     match for_ms {

@@ -189,7 +189,7 @@ impl Inject {
                 (spec, args.common)
             }
             Kind::Outage(Outage { region, mode, kms_only, all_services, common }) => {
-                (FaultSpec::Outage { region, mode, kms_only, all_services: all_services.unwrap_or(false) }, common)
+                (FaultSpec::Outage { region, mode, kms_only: kms_only.unwrap_or(false), all_services }, common)
             }
             Kind::Lag(Lag { region, common }) => (FaultSpec::Lag { region }, common),
             Kind::Hold(Hold { key, pending_rotations, common }) => (FaultSpec::Hold { key, pending_rotations }, common),
@@ -224,12 +224,12 @@ struct Outage {
     /// How the Region's requests fail
     #[arg(long, value_parser = outage_mode_parser(), default_value = "unavailable")]
     mode: OutageMode,
-    /// Keep STS and IAM up
-    #[arg(long)]
-    kms_only: bool,
+    /// Keep STS, IAM and the forwarded services up
+    #[arg(long, switch())]
+    kms_only: Option<bool>,
     /// Also fail the requests that `keyrum dev --forward` passes to another emulator, if they are signed for the
-    /// Region
-    #[arg(long, switch(), conflicts_with = "kms_only")]
+    /// Region [default: true, unless --kms-only]
+    #[arg(long, switch())]
     all_services: Option<bool>,
     #[command(flatten)]
     common: CommonFaultArgs,

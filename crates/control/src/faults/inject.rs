@@ -73,7 +73,8 @@ pub async fn inject(injector: &FaultInjector, mut request: FaultRequest) -> Resu
     let usual_reason = no_effect::usual_reason(&request.spec).map(str::to_owned);
     let idle_reason = note.clone().or(warning.clone()).or(usual_reason);
 
-    let injection = Injection { injector, for_ms: request.for_ms, idle_reason };
+    let requires_upstream = matches!(request.spec, super::FaultSpec::Outage { all_services: Some(true), .. });
+    let injection = Injection { injector, for_ms: request.for_ms, idle_reason, requires_upstream };
     let injected = execute(&injection, request).await?;
     Ok(InjectionResult { warning, note: note.or(injected.note), ..injected })
 }
@@ -140,6 +141,8 @@ struct Injection<'i> {
     for_ms: Option<u64>,
     /// The likely reason, should the fault affect nothing.
     idle_reason: Option<String>,
+    /// Whether the request names the forwarded services explicitly.
+    requires_upstream: bool,
 }
 
 impl Injection<'_> {
@@ -237,16 +240,14 @@ impl Injection<'_> {
         let rule = self.rule(number, vec![(target, fault)]);
 
         // Inject the endpoint's fault first, and the nodes' parts after it.
-        let mut spared = None;
         if let Some(api_fault) = api_fault {
             let api_injection = ApiFaultInjection { number, fault: api_fault, times: None, for_ms: self.for_ms };
             let active = self.injector.api_faults(ApiFaultRequest::Inject(api_injection)).await?;
             if let Some(active) = active.first() {
                 injected.kind = active.fault.region.clone().map_or(LedgerKind::Answer, LedgerKind::Outage);
                 injected.description = describe::outage(&describe::api_fault(active));
-                let lacks_upstream = active.fault.all_services && !active.has_upstream;
+                let lacks_upstream = self.requires_upstream && !active.has_upstream;
                 injected.void_option = lacks_upstream.then(|| no_effect::NO_UPSTREAM.to_owned());
-                spared = describe::spared_by_outage(active);
             }
         }
 
@@ -255,9 +256,7 @@ impl Injection<'_> {
             return Err(error.into());
         }
 
-        let mut result = self.record(injected).await;
-        result.message.extend(spared.map(|sentence| format!(". {sentence}")));
-        Ok(result)
+        Ok(self.record(injected).await)
     }
 
     /// Injects an API fault at the endpoint. `times` limits how many requests the fault affects.

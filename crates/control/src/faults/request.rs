@@ -104,9 +104,9 @@ pub enum FaultSpec {
         /// Whether STS and IAM stay up.
         #[serde(default)]
         kms_only: bool,
-        /// Whether forwarded requests fail too.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        all_services: bool,
+        /// Whether forwarded requests fail too. By default they do, unless `kms_only` is set.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        all_services: Option<bool>,
     },
     /// Hides new writes from readers in one Region or in all, to emulate eventual consistency.
     Lag { region: Option<Region> },
@@ -256,7 +256,7 @@ impl FaultRequest {
             {
                 "the delay of a fault must be above 0 and at most 5 minutes"
             }
-            FaultSpec::Outage { kms_only: true, all_services: true, .. } => {
+            FaultSpec::Outage { kms_only: true, all_services: Some(true), .. } => {
                 "an outage cannot take both all services and only KMS; omit `all_services` or `kms_only`"
             }
             _ => return Ok(()),
@@ -338,7 +338,7 @@ impl FaultRequest {
                 let api_fault = ApiFault {
                     // A fault without operations affects all those of KMS.
                     operations: if kms_only { Vec::new() } else { vec!["*".to_owned()] },
-                    all_services,
+                    all_services: all_services.unwrap_or(!kms_only),
                     ..ApiFault::for_region(mode.api_effect(), Some(region.clone()))
                 };
                 FaultAction::Regions(Some(region), Fault::Outage { kms_only }, Some(api_fault))

@@ -1,4 +1,4 @@
-//! Applies `outage --all-services` to the requests that would be forwarded to another emulator.
+//! Applies an outage to the requests that would be forwarded to another emulator.
 //!
 //! Only the Region in a request's signature selects it. The endpoint knows neither the other services' operations nor
 //! the Regions of their resources.
@@ -30,7 +30,7 @@ pub(crate) struct ForwardedOutage<'f> {
 }
 
 impl ApiFaults {
-    /// Records that the endpoint forwards other services, so that an outage can say what keeps working.
+    /// Records that the endpoint forwards other services, so that an outage can say what it fails.
     pub(crate) fn set_has_upstream(&self) {
         self.has_upstream.store(true, Ordering::Relaxed);
     }

@@ -4,9 +4,9 @@
 //! the upstream receives the request too, and Keyrum's session gets the ID that the upstream issued. Neither side then
 //! needs a table of the other's sessions, and no forwarded request is rewritten.
 //!
-//! With `--enforce-iam`, the upstream decides on each IAM request, and Keyrum then applies a successful write before
-//! the client gets its response. Writes run one at a time, so both sides apply them in the same order. A
-//! write that Keyrum could not apply is not forwarded.
+//! The upstream decides on each IAM request, and Keyrum then applies a successful write before the client gets its
+//! response. Writes run one at a time, so both sides apply them in the same order. If Keyrum cannot apply one, KMS
+//! denies the principals that it affects. Under `--enforce-iam`, the call also fails.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -17,15 +17,17 @@ use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response, Uri};
-use keyrum_runtime::{BoxFuture, lock};
+use keyrum_runtime::lock;
 use keyrum_server::http::IncomingRequest;
 use keyrum_server::iam::UpstreamWrite;
 use keyrum_server::protocol::form::form_pairs;
 use keyrum_server::protocol::query_response::{account_in, member};
+use keyrum_server::sigv4::SignatureClaim;
 use keyrum_server::{ApiError, iam, role_url, sts};
 use keyrum_types::AccountId;
 
 use super::Upstream;
+use super::hints::Hints;
 use super::markers::Marker;
 use super::notices::Notice;
 
@@ -35,6 +37,9 @@ const STS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the upstream may take to respond to an IAM request. Other writes wait meanwhile.
 const IAM_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The verbs of the IAM operations that take something away.
+const REMOVALS: &[&str] = &["Delete", "Detach", "Remove", "Untag"];
+
 /// Returns whether LocalStack's variable `ENFORCE_IAM` is on. Keyrum's own variable takes precedence.
 pub fn localstack_enforces_iam() -> bool {
     let names = ["KEYRUM_ENFORCE_IAM", "LOCALSTACK_ENFORCE_IAM", "ENFORCE_IAM"];
@@ -43,49 +48,52 @@ pub fn localstack_enforces_iam() -> bool {
     value == "1" || value.eq_ignore_ascii_case("true")
 }
 
-/// The state of `--enforce-iam`.
+/// What the endpoint remembers of the upstream's IAM.
 #[derive(Default)]
 pub(super) struct IamMirror {
+    /// Whether a write that Keyrum cannot apply fails, as with `--enforce-iam`.
+    pub(super) is_enforced: bool,
     writing: tokio::sync::Mutex<()>,
     /// The IDs of the access keys that the upstream has issued. They outlive a reset of Keyrum alone.
     access_keys: Mutex<BTreeSet<String>>,
+    pub(super) hints: Mutex<Hints>,
+}
+
+/// The copy of the upstream's IAM in Keyrum.
+pub(crate) trait IamCopy {
+    /// Returns the account that Keyrum gives a caller with a made-up access key.
+    fn default_account(&self) -> AccountId;
+
+    /// Fails if the first Region cannot execute a write now.
+    async fn check_writable(&self) -> Result<(), ApiError>;
+
+    /// Executes a write as an account's root user.
+    async fn write(&self, request: &iam::Request, account: AccountId) -> Result<(), ApiError>;
 }
 
 impl Upstream {
     /// Returns whether the upstream has issued an access key, which must then not act as a root user.
     pub(crate) fn has_issued(&self, access_key: &str) -> bool {
-        (self.iam.as_ref()).is_some_and(|mirror| lock(&mirror.access_keys).contains(access_key))
+        lock(&self.iam.access_keys).contains(access_key)
     }
 
-    /// Returns the upstream's response to an IAM request. With `--enforce-iam`, `apply` first applies a successful
-    /// write to Keyrum. It receives the response's body, and the account that the upstream used if that is known.
-    /// `can_apply` is awaited before such a write is forwarded.
-    pub(crate) async fn forward_iam<'a>(
-        &self,
-        request: &IncomingRequest,
-        can_apply: impl Future<Output = Result<(), ApiError>>,
-        apply: impl FnOnce(Bytes, Option<AccountId>) -> BoxFuture<'a, Result<(), ApiError>>,
-    ) -> Response<Full<Bytes>> {
+    /// Returns the upstream's response to an IAM request, after applying a successful write to `copy`.
+    pub(crate) async fn forward_iam(&self, request: &IncomingRequest, copy: &impl IamCopy) -> Response<Full<Bytes>> {
         let action = parameter(request, "Action").unwrap_or_default();
         let is_write = !starts_with_any(&action, &["Generate", "Get", "List", "Simulate"]);
         if !is_write {
             return self.pass_on_iam(request).await;
         }
-        let Some(mirror) = &self.iam else {
-            self.notices.log(Notice::IamWrite);
-            self.notices.markers.set(Marker::Identities);
-            return self.pass_on_iam(request).await;
-        };
 
         match iam::classify_upstream_write(&request.parts, &request.body) {
-            Ok(UpstreamWrite::Applied) => {}
             Ok(UpstreamWrite::Unrelated) => return self.pass_on_iam(request).await,
-            Err(error) => return iam::error_response(&error, request.id),
+            Err(error) if self.iam.is_enforced => return iam::error_response(&error, request.id),
+            Ok(UpstreamWrite::Applied) | Err(_) => {}
         }
-        if let Err(error) = can_apply.await {
+        if let Err(error) = copy.check_writable().await {
             return iam::error_response(&error, request.id);
         }
-        self.mirror_write(mirror, &action, request, apply).await
+        self.mirror_write(&action, request, copy).await
     }
 
     /// Returns the upstream's response to an IAM request that changes nothing in Keyrum.
@@ -97,14 +105,13 @@ impl Upstream {
     }
 
     /// Sends an IAM write to the upstream, and applies it to Keyrum if it succeeds there.
-    async fn mirror_write<'a>(
+    async fn mirror_write(
         &self,
-        mirror: &IamMirror,
         action: &str,
         request: &IncomingRequest,
-        apply: impl FnOnce(Bytes, Option<AccountId>) -> BoxFuture<'a, Result<(), ApiError>>,
+        copy: &impl IamCopy,
     ) -> Response<Full<Bytes>> {
-        let _writing = mirror.writing.lock().await;
+        let _writing = self.iam.writing.lock().await;
         // This comes first, because the write may delete the caller's own access key.
         let account = self.account_of_caller(&request.parts).await;
 
@@ -120,29 +127,87 @@ impl Upstream {
             return response.map(Full::new);
         }
 
-        let body = response.body().clone();
+        let body = response.body();
         if action == "CreateAccessKey" {
-            lock(&mirror.access_keys).extend(member(&body, "AccessKeyId"));
+            lock(&self.iam.access_keys).extend(member(body, "AccessKeyId"));
         }
 
-        let account = account.or_else(|| account_in(&body));
-        match apply(body, account).await {
-            Ok(()) => {}
-            // Keyrum never had what was removed.
-            Err(error) if error.code == "NoSuchEntity" && starts_with_any(action, &["Delete", "Detach", "Untag"]) => {}
-            Err(error) => {
-                tracing::warn!(?action, code = error.code, cause = ?error.message, "cannot apply a change to the upstream's IAM to Keyrum");
-                self.notices.markers.set(Marker::Identities);
-                return iam::error_response(&self.not_applied_error(action, &error), request.id);
-            }
+        let account = self.account_of_write(request, account.or_else(|| account_in(body)), copy.default_account());
+        if let Err(error) = self.copy_write(action, request, body, account, copy).await {
+            return iam::error_response(&self.not_applied_error(action, &error), request.id);
         }
         response.map(Full::new)
+    }
+
+    /// Returns the account that a write has changed, which is `reported` if the upstream has named it. Notes if that is
+    /// not the caller's account in Keyrum.
+    fn account_of_write(
+        &self,
+        request: &IncomingRequest,
+        reported: Option<AccountId>,
+        default: AccountId,
+    ) -> AccountId {
+        let claim = SignatureClaim::parse(&request.parts).ok().flatten();
+        let access_key = claim.as_ref().map_or("", SignatureClaim::access_key);
+        let own = access_key.parse().unwrap_or(default);
+        let account = reported.unwrap_or(own);
+
+        // A user or a session may rightly belong to any account.
+        let is_made_up = !self.has_issued(access_key) && !request.parts.headers.contains_key("x-amz-security-token");
+        if is_made_up && account != own {
+            lock(&self.iam.hints).add_mismatch(account, own, parameter(request, "RoleName"));
+        }
+        account
+    }
+
+    /// Applies a write that the upstream has accepted with this `response`, or else denies KMS to the principals that
+    /// it affects. Fails if it can do neither, or under `--enforce-iam` if it cannot apply the write.
+    async fn copy_write(
+        &self,
+        action: &str,
+        request: &IncomingRequest,
+        response: &[u8],
+        account: AccountId,
+        copy: &impl IamCopy,
+    ) -> Result<(), ApiError> {
+        let (parts, body) = (&request.parts, &request.body);
+        let applied = async { copy.write(&iam::Request::accepted_upstream(parts, body, response)?, account).await };
+        let cause = match applied.await {
+            Ok(()) => {
+                if matches!(action, "CreateRole" | "CreateUser") {
+                    let name = parameter(request, "RoleName").or_else(|| parameter(request, "UserName"));
+                    lock(&self.iam.hints).remove_denial(&name.unwrap_or_default());
+                }
+                return Ok(());
+            }
+            // Keyrum never had what was removed.
+            Err(error) if error.code == "NoSuchEntity" && starts_with_any(action, REMOVALS) => return Ok(()),
+            Err(error) => error,
+        };
+
+        tracing::warn!(
+            ?action, code = cause.code, cause = ?cause.message,
+            "cannot apply a change to the upstream's IAM to Keyrum, so KMS denies the principals that it affects; \
+             correct the cause, and create them again"
+        );
+        self.notices.markers.set(Marker::Identities);
+
+        let denial = iam::Denial::of_write(parts, body, response, account)?;
+        for write in &denial.writes {
+            copy.write(write, account)
+                .await
+                .or_else(|error| if iam::Denial::holds_despite(&error) { Ok(()) } else { Err(error) })?;
+        }
+        if let Some(principal) = denial.principal {
+            lock(&self.iam.hints).add_denial(principal, action, &cause);
+        }
+        if self.iam.is_enforced { Err(cause) } else { Ok(()) }
     }
 
     /// Returns the error for a write that the upstream has executed and Keyrum could not apply.
     fn not_applied_error(&self, action: &str, cause: &ApiError) -> ApiError {
         let message = format!(
-            "{} has executed {action}, but Keyrum could not apply it (--enforce-iam), so KMS may not know \
+            "{} has executed {action}, but Keyrum could not apply it, so KMS may not know \
              the change. Undo it, correct the cause, and repeat it. Cause: {}: {}",
             self.url, cause.code, cause.message
         );
@@ -156,11 +221,8 @@ impl Upstream {
         account_in(self.read_iam(parts, "Action=GetUser", IAM_TIMEOUT).await?.body())
     }
 
-    /// Returns whether the upstream has the role of an AssumeRole request. Only `--enforce-iam` needs to know.
+    /// Returns whether the upstream has the role of an AssumeRole request.
     pub(crate) async fn has_role(&self, request: &IncomingRequest) -> bool {
-        if self.iam.is_none() {
-            return false;
-        }
         let Some(arn) = parameter(request, "RoleArn") else {
             return false;
         };

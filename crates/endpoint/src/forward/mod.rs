@@ -1,10 +1,11 @@
 //! Forwards the requests that Keyrum does not serve to another emulator, the *upstream* (`keyrum dev --forward`).
 //!
 //! The destination depends on the host, the `X-Amz-Target` header, the service in the signature and the path. Only a
-//! Query protocol request that may be for STS must be read first, because its body names the action. All other bodies
-//! are streamed in both directions. The host, path and query stay unchanged, because signatures cover them.
+//! Query protocol request that may be for STS, and one for the tagging API, must be read first. All other bodies are
+//! streamed in both directions. The host, path and query stay unchanged, because signatures cover them.
 
 mod connections;
+mod hints;
 mod identities;
 mod marker_file;
 mod markers;
@@ -12,6 +13,7 @@ mod notices;
 mod outage;
 mod patterns;
 mod reset;
+mod tagging;
 
 use std::fmt;
 use std::path::Path;
@@ -32,6 +34,7 @@ use keyrum_server::{ApiAction, ApiError, ApiService};
 use tokio::time::timeout;
 
 use self::connections::Connections;
+pub(crate) use self::identities::IamCopy;
 use self::identities::IamMirror;
 pub use self::identities::localstack_enforces_iam;
 pub use self::markers::Marker;
@@ -89,9 +92,8 @@ pub struct Upstream {
     /// Which of the known reset requests worked last.
     reset_index: AtomicUsize,
     notices: Arc<Notices>,
-    /// Present with `--enforce-iam`.
-    iam: Option<IamMirror>,
-    serves_tagging: bool,
+    iam: IamMirror,
+    serves_tagging: Option<bool>,
     api_faults: Option<Arc<ApiFaults>>,
 }
 
@@ -103,27 +105,27 @@ impl Upstream {
             url,
             reset_index: AtomicUsize::new(0),
             notices: Arc::new(Notices::new(data_directory)),
-            iam: None,
-            serves_tagging: false,
+            iam: IamMirror::default(),
+            serves_tagging: None,
             api_faults: None,
         }
     }
 
-    /// Sets whether the server's handler receives IAM requests, to apply the upstream's changes to Keyrum too.
+    /// Sets whether an IAM write fails if Keyrum cannot apply it too.
     pub fn enforcing_iam(mut self, is_enforced: bool) -> Self {
-        self.iam = is_enforced.then(IamMirror::default);
+        self.iam.is_enforced = is_enforced;
         self
     }
 
-    /// Sets whether Keyrum serves the tagging API. The upstream's resources then cannot be found or tagged through it.
-    pub fn serving_tagging(mut self, is_served: bool) -> Self {
+    /// Sets whether Keyrum serves all or none of the tagging API. By default, it serves the requests for keys alone.
+    pub fn serving_tagging(mut self, is_served: Option<bool>) -> Self {
         self.serves_tagging = is_served;
         self
     }
 
     /// Returns whether the upstream provides one of Keyrum's services in its place.
     pub fn replaces(&self, service: &str) -> bool {
-        service == ApiService::Iam.name() || service == ApiService::Tagging.name() && !self.serves_tagging
+        service == ApiService::Iam.name() || service == ApiService::Tagging.name() && self.serves_tagging != Some(true)
     }
 
     /// Fails requests instead of forwarding them, while these faults include an outage of all services.
@@ -202,10 +204,13 @@ impl Forwarder for Upstream {
         let claim = SignatureClaim::parse(parts).ok().flatten();
         match (claim.as_ref().map(SignatureClaim::service), Route::from_request(parts)) {
             (Some("sts"), Ok(Route::Query)) => Destination::DependsOnBody,
-            (Some("iam"), Ok(Route::Query)) if self.iam.is_some() => Destination::Own,
+            (Some("iam"), Ok(Route::Query)) => Destination::Own,
             (Some("kms" | "sts"), _) => Destination::Own,
-            (_, Ok(Route::Rpc(ApiAction::Tagging(_), _))) if self.serves_tagging => Destination::Own,
-            (_, Ok(Route::Rpc(ApiAction::Tagging(_), _))) => Destination::Upstream,
+            (_, Ok(Route::Rpc(ApiAction::Tagging(_), _))) => match self.serves_tagging {
+                Some(true) => Destination::Own,
+                Some(false) => Destination::Upstream,
+                None => Destination::DependsOnBody,
+            },
             (Some(_), _) | (None, Err(_)) => Destination::Upstream,
             // An unsigned S3 request may name its bucket in the host.
             _ if parts.headers.contains_key(TARGET_HEADER) || host.contains(".s3") => Destination::Upstream,
@@ -215,6 +220,9 @@ impl Forwarder for Upstream {
     }
 
     fn is_own(&self, parts: &Parts, body: &[u8]) -> bool {
+        if let Ok(Route::Rpc(ApiAction::Tagging(_), protocol)) = Route::from_request(parts) {
+            return tagging::is_only_for_keys(protocol, body);
+        }
         let claim = SignatureClaim::parse(parts).ok().flatten();
         let (service, action) = ApiService::of_query(parts, body, claim.as_ref());
         // The handler passes IAM requests on.
@@ -228,7 +236,9 @@ impl Forwarder for Upstream {
         id: RequestUid,
     ) -> BoxFuture<'_, Result<Response<RelayedBody>, Response<Full<Bytes>>>> {
         Box::pin(async move {
-            if let Some(failure) = self.outage_response(&parts, &mut body, id).await {
+            if let Some(faults) = &self.api_faults
+                && let Some(failure) = self.outage_response(faults, &parts, &mut body, id).await
+            {
                 return Err(failure);
             }
 
@@ -263,14 +273,15 @@ mod tests {
         }
     }
 
-    /// Catches a request of the tagging API that stays without the flag or leaves despite it, in either protocol.
+    /// Catches a request of the tagging API that goes to the wrong emulator, in either protocol.
     #[test]
-    fn the_tagging_api_stays_only_on_request() {
+    fn the_tagging_api_follows_its_switch() {
         let api = "ResourceGroupsTaggingAPI_20170126";
         for (is_served, operation, expected) in [
-            (false, "GetResources", Destination::Upstream),
-            (true, "GetResources", Destination::Own),
-            (true, "GetComplianceSummary", Destination::Upstream),
+            (None, "GetResources", Destination::DependsOnBody),
+            (Some(false), "GetResources", Destination::Upstream),
+            (Some(true), "GetResources", Destination::Own),
+            (Some(true), "GetComplianceSummary", Destination::Upstream),
         ] {
             let upstream = Upstream::new("http://moto".parse().unwrap(), world().network, Path::new("unused"));
             let upstream = upstream.serving_tagging(is_served);
@@ -280,7 +291,7 @@ mod tests {
 
             for request in [json(), json().header("authorization", signed_for("tagging")), cbor] {
                 let parts = request.body(()).unwrap().into_parts().0;
-                assert_eq!(upstream.destination(&parts), expected, "{is_served} {parts:?}");
+                assert_eq!(upstream.destination(&parts), expected, "{is_served:?} {parts:?}");
             }
         }
     }

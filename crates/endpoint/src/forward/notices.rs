@@ -13,7 +13,7 @@ use hyper::http::request::Parts;
 use regex::bytes::Regex;
 
 use super::markers::{Markers, Sign};
-use super::patterns::{DECLARES_IDENTITY, DECLARES_KEY, IAM_WRITE, NAMES_KEY};
+use super::patterns::{DECLARES_IDENTITY, DECLARES_KEY, NAMES_KEY};
 use crate::route::is_form;
 use crate::unsupported_services::signed_service;
 
@@ -29,7 +29,6 @@ pub(super) enum Notice {
     NamesKey,
     DeclaresKey,
     DeclaresIdentity,
-    IamWrite,
     Tagging,
     NoUpstreamSession,
     NoRegion,
@@ -53,24 +52,20 @@ impl Notice {
             }
             Self::DeclaresIdentity => {
                 "a forwarded CloudFormation template declares IAM users, roles or policies, which will exist only in \
-                 the upstream (--forward), even with --enforce-iam: KMS applies neither their Allow nor their Deny \
+                 the upstream (--forward): KMS applies neither their Allow nor their Deny \
                  statements; create them through the IAM API to test KMS permissions"
-            }
-            Self::IamWrite => {
-                "KMS ignores the users, roles and policies of the upstream's IAM (--forward), and treats their access \
-                 keys as root; start Keyrum with --enforce-iam (ENFORCE_IAM=1) to apply them"
             }
             Self::Tagging => {
                 "a request for the tagging API or Resource Groups was forwarded, but the upstream (--forward) can \
-                 neither find nor tag Keyrum's keys; with --serve-tagging (KEYRUM_SERVE_TAGGING=1), Keyrum \
-                 answers the searches and changes of tags itself, for its keys only"
+                 neither find nor tag Keyrum's keys; Keyrum serves a request only if its ResourceTypeFilters or ARNs \
+                 name nothing but keys, or with --serve-tagging"
             }
             Self::NoUpstreamSession => {
                 "the upstream (--forward) issued no credentials for AssumeRole, so it will not know the role's \
                  account; the credentials still work in KMS"
             }
             Self::NoRegion => {
-                "a request was forwarded (--forward) despite `outage --all-services`, because neither its \
+                "a request was forwarded (--forward) despite an outage, because neither its \
                  Authorization header nor its URL names a Region; boto3's presigned URLs name one with \
                  Config(signature_version=\"s3v4\")"
             }
@@ -87,7 +82,6 @@ impl Notice {
             Self::NamesKey => Some(&NAMES_KEY),
             Self::DeclaresKey => Some(&DECLARES_KEY),
             Self::DeclaresIdentity => Some(&DECLARES_IDENTITY),
-            Self::IamWrite => Some(&IAM_WRITE),
             Self::Tagging | Self::NoUpstreamSession | Self::NoRegion | Self::NoReset => None,
         }
     }
@@ -139,7 +133,7 @@ impl Notices {
 
         let signs = self.markers.inspect(parts, service.as_deref());
         let wanted = match service.as_deref() {
-            Some("iam") => &[Notice::IamWrite],
+            Some("iam") => &[],
             Some("cloudformation" | "cloudcontrolapi") => TEMPLATE_NOTICES,
             _ => &[Notice::NamesKey],
         };
@@ -198,7 +192,7 @@ mod tests {
     use hyper::Request;
     use hyper::http::request::Builder;
 
-    use super::Notice::{DeclaresIdentity, DeclaresKey, IamWrite, NamesKey, Tagging};
+    use super::Notice::{DeclaresIdentity, DeclaresKey, NamesKey, Tagging};
     use super::*;
     use crate::forward::Marker;
     use crate::forward::tests::signed_for;
@@ -228,8 +222,6 @@ mod tests {
             ("s3", "/b/o.template", "Type: AWS::KMS::Key", template),
             ("cloudformation", "/", "TemplateBody=Type%3A+AWS%3A%3AKMS%3A%3AKey", template),
             ("s3", "/b/o.yaml", "Type: AWS::IAM::Policy", Some(DeclaresIdentity)),
-            ("iam", "/", "Action=CreateUser&UserName=a", Some(IamWrite)),
-            ("iam", "/", "Action=ListUsers", None),
             ("tagging", "/", "{}", Some(Tagging)),
             ("s3", "/b?tagging", "", None),
         ];
@@ -237,7 +229,7 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let notices = Arc::new(Notices::new(directory.path()));
             pass(&notices, Request::put(uri).header("authorization", signed_for(service)), body);
-            let logged = [NamesKey, DeclaresKey, DeclaresIdentity, IamWrite, Tagging]
+            let logged = [NamesKey, DeclaresKey, DeclaresIdentity, Tagging]
                 .into_iter()
                 .find(|notice| notices.is_logged(*notice));
             assert_eq!(logged, expected, "{service} {uri} {body}");

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::Upstream;
 use super::notices::Notice;
+use crate::api_faults::ApiFaults;
 use crate::executor::HttpResponse;
 use crate::unsupported_services::{error_for, signed_service};
 
@@ -20,14 +21,17 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
 impl Upstream {
-    /// Returns the failure of a request to a lost Region, or `None` if the request must be forwarded.
-    pub(super) async fn outage_response(
+    /// Returns the failure of a request to a lost Region, or `None` if these faults let it be forwarded.
+    pub async fn outage_response(
         &self,
+        faults: &ApiFaults,
         parts: &Parts,
         body: &mut RequestBody,
         id: RequestUid,
     ) -> Option<HttpResponse> {
-        let faults = self.api_faults.as_ref().filter(|faults| faults.affects_forwarded())?;
+        if !faults.affects_forwarded() {
+            return None;
+        }
         let Ok(Some(claim)) = SignatureClaim::parse(parts) else {
             self.notices.log(Notice::NoRegion);
             return None;

@@ -16,6 +16,7 @@ use keyrum_types::AccountId;
 
 use super::LocalNodes;
 use crate::failover::Attempt;
+use crate::forward::IamCopy;
 use crate::local_regions::ChosenNode;
 use crate::{console, unverified_caller};
 
@@ -28,9 +29,7 @@ impl LocalNodes {
         metrics: &RequestMetrics,
     ) -> Response<Full<Bytes>> {
         if let Some(upstream) = self.upstream.as_ref().filter(|_| !console::is_for_console(&request.http.parts)) {
-            let apply = |response, account| Box::pin(self.apply_upstream_iam(request, response, account)) as _;
-            let can_apply = async { self.first_region_node().await?.node.check_iam_writable() };
-            return upstream.forward_iam(request.http, can_apply, apply).await;
+            return upstream.forward_iam(request.http, self).await;
         }
         let mut timer = RequestTimer::unknown();
         let result = self.execute_iam(request, &mut timer).await;
@@ -102,18 +101,18 @@ impl LocalNodes {
         chosen.cross_link_to_client(request.http, length, parsed.is_write()).await?;
         result
     }
+}
 
-    /// Applies an IAM write that the upstream has accepted with `response_xml`, without authorizing it again. `account`
-    /// is the account that the upstream used, if known.
-    async fn apply_upstream_iam(
-        &self,
-        incoming: &ApiRequest<'_>,
-        response_xml: Bytes,
-        account: Option<AccountId>,
-    ) -> Result<(), ApiError> {
-        let request = iam::Request::accepted_upstream(&incoming.http.parts, &incoming.http.body, &response_xml)?;
-        let selected = || incoming.claim()?.access_key().parse().ok();
-        let account = account.or_else(selected).unwrap_or(self.settings.default_account);
+impl IamCopy for LocalNodes {
+    fn default_account(&self) -> AccountId {
+        self.settings.default_account
+    }
+
+    async fn check_writable(&self) -> Result<(), ApiError> {
+        self.first_region_node().await?.node.check_iam_writable()
+    }
+
+    async fn write(&self, request: &iam::Request, account: AccountId) -> Result<(), ApiError> {
         let chosen = self.first_region_node().await?;
         let context = RequestContext {
             caller: Caller::root(&chosen.region, account),
@@ -124,6 +123,6 @@ impl LocalNodes {
             trace: AuditTrace::default(),
             dry_run: false,
         };
-        chosen.node.iam(&context, &request).await.map(drop)
+        chosen.node.iam(&context, request).await.map(drop)
     }
 }

@@ -124,7 +124,7 @@ impl LocalNodes {
             Ok(body) => request.response(body),
             Err(error) => {
                 call.span.record_error(error.code, error.status >= 500);
-                request.error_response(&error)
+                request.error_response(&self.explain(error))
             }
         };
         if let Some(decision) = call.decision {

@@ -10,7 +10,7 @@ use keyrum_server::audit::QueryCall;
 use keyrum_server::metrics::{RequestMetrics, RequestTimer};
 use keyrum_server::sts::{self, Request};
 use keyrum_server::{ApiError, ApiRequest, Backend};
-use keyrum_service::{Applicant, AssumeRoleInput, RequestContext};
+use keyrum_service::{Applicant, AssumeRoleInput, RequestContext, undeclared_role_of};
 
 use super::LocalNodes;
 use crate::failover::Attempt;
@@ -36,7 +36,7 @@ impl LocalNodes {
                 {
                     return response;
                 }
-                let error = unsupported_services::clarify_invalid_action(&request.http.parts, error);
+                let error = unsupported_services::clarify_invalid_action(&request.http.parts, self.explain(error));
                 sts::error_response(&error, request.http.id, format)
             }
         }
@@ -75,6 +75,17 @@ impl LocalNodes {
         }
     }
 
+    /// Withholds the session of an undeclared role, if the upstream has that role in another account.
+    fn check_session(&self, response: sts::StsResponse) -> Result<sts::StsResponse, ApiError> {
+        if let (Some(upstream), sts::StsResponse::Role(role) | sts::StsResponse::WebRole(role, _)) =
+            (&self.upstream, &response)
+            && let Some(arn) = undeclared_role_of(&role.credentials.token)
+        {
+            upstream.check_undeclared_role(&arn)?;
+        }
+        Ok(response)
+    }
+
     /// Executes an STS request on one node.
     async fn execute_sts_on_node(
         &self,
@@ -94,7 +105,7 @@ impl LocalNodes {
         let result = loop {
             let mut result = call(&*chosen.node, &authenticated.context, action.clone()).await;
             if !self.must_repeat(request, chosen, &mut authenticated, &mut result).await {
-                break result;
+                break result.and_then(|response| self.check_session(response));
             }
         };
 

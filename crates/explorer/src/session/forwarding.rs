@@ -1,35 +1,51 @@
 //! Passes the command's requests for other AWS services to the cluster, which forwards them to the emulator of
-//! `--forward`. The extra hop exposes them to an `outage --all-services` that the command has injected.
+//! `--forward`. The extra hop exposes them to an outage that the command has injected. The explorer's own outages
+//! fail them here.
+
+use std::sync::Arc;
 
 use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_endpoint::forward::Upstream;
-use keyrum_runtime::BoxFuture;
+use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::http::{Breakage, Destination, Forwarder, RelayedBody, RequestBody, RequestUid};
 
+use super::CurrentRun;
+
 /// A forwarder whose upstream is the explorer's cluster.
-pub(super) struct ClusterForwarder(pub(super) Upstream);
+pub(super) struct ClusterForwarder {
+    pub(super) cluster: Upstream,
+    /// The run whose outages fail forwarded requests. `None` with `--all-services=false`.
+    pub(super) current: Option<Arc<CurrentRun>>,
+}
 
 impl Forwarder for ClusterForwarder {
     fn destination(&self, parts: &Parts) -> Destination {
-        self.0.destination(parts)
+        self.cluster.destination(parts)
     }
 
     fn is_own(&self, parts: &Parts, body: &[u8]) -> bool {
-        self.0.is_own(parts, body)
+        self.cluster.is_own(parts, body)
     }
 
     fn forward(
         &self,
         parts: Parts,
-        body: RequestBody,
+        mut body: RequestBody,
         id: RequestUid,
     ) -> BoxFuture<'_, Result<Response<RelayedBody>, Response<Full<Bytes>>>> {
         Box::pin(async move {
+            let interceptor = self.current.as_ref().and_then(|current| lock(&current.interceptor).upgrade());
+            if let Some(faults) = interceptor.and_then(|interceptor| interceptor.forwarded_faults(&parts))
+                && let Some(failure) = self.cluster.outage_response(&faults, &parts, &mut body, id).await
+            {
+                return Err(failure);
+            }
+
             // If the cluster resets the connection, the command must see a reset too, and not status 502.
-            self.0.forward(parts, body, id).await.map_err(|mut response| {
+            self.cluster.forward(parts, body, id).await.map_err(|mut response| {
                 response.extensions_mut().insert(Breakage::Reset);
                 response
             })

@@ -62,10 +62,10 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     pub(crate) local_kms_port: Option<u16>,
     /// URL of another AWS emulator, such as http://moto:5000. Keyrum forwards IAM requests to it, and requests for
-    /// services and STS actions that Keyrum lacks. With --enforce-iam, forwarded IAM changes also apply to Keyrum
+    /// services and STS actions that Keyrum lacks. Forwarded IAM changes also apply to Keyrum
     #[arg(long, value_name = "URL", help_heading = NETWORK)]
     pub(crate) forward: Option<UpstreamUrl>,
-    /// With --forward, serve the Resource Groups Tagging API for Keyrum's keys instead of forwarding it
+    /// With --forward, serve all of the Resource Groups Tagging API, or with =false none of it [default: the requests whose type filters or ARNs name only keys]
     #[arg(long, switch(), help_heading = NETWORK)]
     pub(crate) serve_tagging: Option<bool>,
     /// Address that the endpoint listens on

@@ -105,6 +105,9 @@ pub(crate) struct LabExplore {
     /// Forward the requests of other AWS services to the emulator at this URL. Its state is not restored between runs
     #[arg(long, value_name = "URL", help_heading = CLUSTER)]
     forward: Option<UpstreamUrl>,
+    /// Let an outage also fail the forwarded requests that are signed for its Region [default: true]
+    #[arg(long, switch(), help_heading = CLUSTER)]
+    all_services: Option<bool>,
     /// Pass another argument to `keyrum dev`, such as --dev-arg=--election-timeout=300ms. May be repeated
     #[arg(long = "dev-arg", allow_hyphen_values = true, value_name = "ARGUMENT", help_heading = CLUSTER)]
     pub(crate) dev_args: Vec<OsString>,
@@ -148,10 +151,10 @@ impl From<LabExplore> for ExploreOptions {
             junit: args.junit,
             json: args.json_file,
             forward: args.forward,
+            spares_forwarded: args.all_services == Some(false),
             project: args.choice.project,
             cluster_flags: args.cluster_flags.into_iter().chain(nodes.clone()).collect(),
             replay_flags: args.replay_flags.into_iter().chain(nodes).collect(),
-            enforce_iam: deployment.emulation.enforce_iam,
             account: deployment.account,
             dev_args: args.dev_args,
         }

@@ -338,9 +338,7 @@ impl<'a> Assembly<'a> {
             scripts_target: OnceLock::new(),
             upstream: args.forward.clone().map(|url| {
                 let upstream = Upstream::new(url, world.network.clone(), supervisor.data_dir().root());
-                let upstream = upstream
-                    .enforcing_iam(topology.enforces_iam())
-                    .serving_tagging(args.serve_tagging.unwrap_or(false));
+                let upstream = upstream.enforcing_iam(topology.enforces_iam()).serving_tagging(args.serve_tagging);
                 Arc::new(upstream.with_api_faults(self.api_faults.clone()))
             }),
             required_waits: topology.required_waits.clone(),

@@ -109,9 +109,7 @@ fn action_of(spec: FaultSpec, kill_mode: StopMode) -> Action {
             Action::Answer(Answer { answer, operations, key, caller, share, seed, times, after_change })
         }
         // The lab forwards nothing, so KMS, STS and IAM are all of its services.
-        FaultSpec::Outage { region: _, mode, kms_only, all_services: _ } => {
-            Action::Outage { mode, kms_only: Some(kms_only) }
-        }
+        FaultSpec::Outage { region: _, mode, kms_only, all_services: _ } => Action::Outage { mode, kms_only },
         FaultSpec::Lag { region: _ } => Action::Lag,
         FaultSpec::Hold { key, pending_rotations } => Action::Hold { key, pending_rotations },
         FaultSpec::Kill { node: _ } => Action::Stop(kill_mode),

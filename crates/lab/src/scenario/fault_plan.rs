@@ -82,9 +82,8 @@ pub(crate) enum Action {
     ExpireCertificates,
     /// Partitions the Region from the others, while all clocks advance by this many milliseconds.
     Away(u64),
-    /// Fails the Region's requests, and partitions it from the others. Without `kms_only`, only the endpoint fails
-    /// requests, and the nodes do not know of the outage.
-    Outage { mode: OutageMode, kms_only: Option<bool> },
+    /// Fails the Region's requests, and partitions it from the others. With `kms_only`, STS and IAM stay up.
+    Outage { mode: OutageMode, kms_only: bool },
     /// Replaces or delays responses.
     Answer(Answer),
     /// Hides new writes from readers.

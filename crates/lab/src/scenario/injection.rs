@@ -38,7 +38,7 @@ impl FaultPlan {
             Action::Away(by_ms) => {
                 return Ok([self.sever_region(nodes)?, vec![Effect::AdvanceClocksAtEnd(by_ms)]].concat());
             }
-            Action::Outage { mode, kms_only } => return self.outage_effects(nodes, mode, kms_only, run_seed),
+            Action::Outage { mode, kms_only } => return self.outage_effects(nodes, mode, kms_only),
             Action::Answer(Answer { answer, operations, key, caller, share, seed, times, after_change }) => {
                 let region = self.targets.only_region();
                 let share = share.unwrap_or(1.0);
@@ -161,25 +161,14 @@ impl FaultPlan {
     }
 
     /// Returns the effects of an outage: on the links to other Regions, on the Region's nodes, and on the endpoint.
-    fn outage_effects(
-        &self,
-        nodes: &[NodeName],
-        mode: OutageMode,
-        kms_only: Option<bool>,
-        run_seed: u64,
-    ) -> Result<Vec<Effect>, String> {
+    fn outage_effects(&self, nodes: &[NodeName], mode: OutageMode, kms_only: bool) -> Result<Vec<Effect>, String> {
         let members = members_of(nodes, &self.targets.region());
         let has_other_regions = members.len() < nodes.len();
         let mut effects = if has_other_regions { self.sever_region(nodes)? } else { Vec::new() };
 
         let mut api_fault = ApiFault::for_region(mode.api_effect(), Some(self.targets.region()));
-        match kms_only {
-            Some(kms_only) => {
-                api_fault.operations = vec![if kms_only { "kms:*" } else { "*" }.to_owned()];
-                effects.push(Effect::Service(members, Fault::Outage { kms_only }));
-            }
-            None => api_fault.seed = run_seed,
-        }
+        api_fault.operations = vec![if kms_only { "kms:*" } else { "*" }.to_owned()];
+        effects.push(Effect::Service(members, Fault::Outage { kms_only }));
         effects.push(api_effect(api_fault, None)?);
         Ok(effects)
     }

@@ -33,6 +33,13 @@ impl StoredNotes {
     pub(super) fn new(entries: Vec<StackResource>, catalog: &Catalog) -> Self {
         let mut notes = Self::default();
         for entry in entries {
+            // The roles of an account stay as earlier files described them, until other files define any there.
+            if let Some(account) = entry.account_of_role_entry() {
+                if catalog.role_entries.iter().all(|new| new.account_of_role_entry() != Some(account)) {
+                    notes.of_other_stacks.push(entry);
+                }
+                continue;
+            }
             let Some(root) = entry.root.clone() else {
                 continue;
             };
@@ -98,7 +105,7 @@ impl StoredNotes {
         }
 
         let own = notes.iter().flat_map(|(root, notes)| Note::entries(root, notes));
-        own.chain(self.of_other_stacks.iter().cloned()).collect()
+        own.chain(catalog.role_entries.iter().chain(&self.of_other_stacks).cloned()).collect()
     }
 }
 

@@ -1,7 +1,8 @@
-//! Converts the IAM writes that another emulator (the *upstream*) serves under `--enforce-iam`.
+//! Converts the IAM writes that another emulator (the *upstream*) serves.
 //!
-//! A write is applied to Keyrum too, is known to change no KMS permission, or is rejected. No write is accepted and then
-//! ignored, and that includes the operations that AWS adds later.
+//! A write is applied to Keyrum too, or is known to change no KMS permission. Any other is rejected under
+//! `--enforce-iam`, and otherwise leads to a [`Denial`](super::Denial). No write is accepted and then ignored, and that
+//! includes the operations that AWS adds later.
 
 use hyper::http::request::Parts;
 
@@ -26,7 +27,7 @@ pub enum UpstreamWrite {
     Unrelated,
 }
 
-/// Returns what Keyrum does with a write, or the error for one that must not reach the upstream.
+/// Returns what Keyrum does with a write, or the error for one that `--enforce-iam` keeps from the upstream.
 pub fn classify_upstream_write(parts: &Parts, body: &[u8]) -> Result<UpstreamWrite, ApiError> {
     let form = query::form(parts, body);
     let action = form.get("Action").cloned().unwrap_or_default();
@@ -66,6 +67,15 @@ fn as_role_operation(mut form: Form, response: &str) -> Form {
     form
 }
 
+/// Returns the parameters of an accepted write, with the names that only the upstream's `response` has.
+pub(super) fn completed_form(parts: &Parts, body: &[u8], response: &str) -> Form {
+    let mut form = as_role_operation(query::form(parts, body), response);
+    if let Some(user) = element(response, "UserName") {
+        form.entry("UserName".to_owned()).or_insert(user.to_owned());
+    }
+    form
+}
+
 /// Returns the text of the first XML element of this name.
 fn element<'r>(response: &'r str, name: &str) -> Option<&'r str> {
     let (_, rest) = response.split_once(&format!("<{name}>"))?;
@@ -77,10 +87,7 @@ impl Request {
     /// secret in the response, replaces an entity of the same name, and is exempt from adjustable quotas.
     pub fn accepted_upstream(parts: &Parts, body: &[u8], response: &[u8]) -> Result<Self, ApiError> {
         let response = zeroize::Zeroizing::new(String::from_utf8_lossy(response).into_owned());
-        let mut form = as_role_operation(query::form(parts, body), &response);
-        if let Some(user) = element(&response, "UserName") {
-            form.entry("UserName".to_owned()).or_insert(user.to_owned());
-        }
+        let form = completed_form(parts, body, &response);
         Ok(Self { upstream_response: Some(response), ..Self::from_form(parts, form)? })
     }
 

@@ -93,7 +93,7 @@ impl IdentityManager {
         Err(match reads.fallback(claimed, self.enforcement()) {
             Ok(()) => CredentialError::MadeUp,
             Err(NoFallback::AllAccountsEnforced) => CredentialError::NotIssuedHere,
-            Err(NoFallback::Exists | NoFallback::Deleted | NoFallback::AccountDeclared) => CredentialError::Unknown,
+            Err(_) => CredentialError::Unknown,
         })
     }
 

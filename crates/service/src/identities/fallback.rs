@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use keyrum_consensus::IdentityProgress;
 use keyrum_runtime::lock;
-use keyrum_state::{ClaimedName, Enforcement, Feature, NoFallback, Refusal, State};
+use keyrum_state::{Enforcement, Feature, NoFallback, Refusal, State};
 use keyrum_types::AccountId;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -46,6 +46,14 @@ pub(crate) fn explain_unknown_role(name: &str, reason: NoFallback) -> String {
         NoFallback::AllAccountsEnforced => (
             "does not exist in Keyrum, which enforces IAM (--enforce-iam)",
             "Correct the name, or create the role with CreateRole",
+        ),
+        NoFallback::NotInSeedFiles => (
+            "does not exist, and the seed files define the roles of its account",
+            "Correct the name, add the role to a seed file, or create it with CreateRole",
+        ),
+        NoFallback::NotCopied => (
+            "could not be copied from the upstream's IAM (--forward)",
+            "Create it again through Keyrum's endpoint, as AWS would accept it",
         ),
     };
     format!("because the role {name} {cause}. {remedy}.")
@@ -97,7 +105,7 @@ impl IdentityManager {
         account: AccountId,
         name: &str,
     ) -> Result<Result<(), NoFallback>, ServiceError> {
-        let rule = |state: &State| state.fallback(ClaimedName::Role(account, name), self.enforcement());
+        let rule = |state: &State| state.session_fallback(account, name, self.enforcement());
         let state = self.group.state();
         if let Err(reason) = rule(&state) {
             return Ok(Err(reason));

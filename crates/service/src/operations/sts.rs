@@ -6,7 +6,7 @@
 //!
 //! An account, user or role is *declared* if an operator has created it. An endpoint that accepts any credentials also
 //! has *undeclared* callers, who may assume a role without authorization if its name falls back to the root user
-//! ([`State::fallback`]).
+//! ([`State::session_fallback`]).
 //!
 //! Source: AWS STS API Reference, AssumeRole and GetSessionToken; IAM User Guide, "Temporary security credentials in
 //! IAM".
@@ -300,9 +300,13 @@ impl Operations {
             state = self.log().read(ctx).await?;
         }
 
-        // Under `--enforce-iam`, a role that only the other emulator has still gets a session for that emulator's
-        // services. Its name does not fall back, so the session gives no access here.
-        let is_for_upstream = input.is_known_upstream && fallback == Err(NoFallback::AllAccountsEnforced);
+        // A role that only the other emulator has still gets a session for that emulator's services. If its name does
+        // not fall back, the session gives no access here.
+        let is_for_upstream = input.is_known_upstream
+            && matches!(
+                fallback,
+                Err(NoFallback::AllAccountsEnforced | NoFallback::NotInSeedFiles | NoFallback::NotCopied)
+            );
         // A misspelled role must not pass a test of what a service's role may do.
         let is_for_service = caller.is_service() || matches!(input.applicant, Applicant::TrustedService(_));
         if !caller.is_declared() && !is_for_service && (fallback.is_ok() || is_for_upstream) {

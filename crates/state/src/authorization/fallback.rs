@@ -8,6 +8,8 @@
 //! An account is *enforced* if it is declared, or if the node runs with `--enforce-iam`. That switch is a setting of the
 //! node and not part of the state, so a reset, a restore or a new Region cannot lose it. Each command carries it in its
 //! caller, as [`ENFORCE_IAM`].
+//!
+//! A role's session needs more: see [`State::session_fallback`].
 
 use keyrum_types::{AccountId, ArnParts};
 
@@ -21,6 +23,10 @@ const ISSUED_PREFIXES: [&str; 4] = ["AKIA", "ASIA", "LKIA", "LSIA"];
 
 /// The access key ID in AWS's documentation, which many setups use as a placeholder.
 const EXAMPLE_ACCESS_KEY: &str = "AKIAIOSFODNN7EXAMPLE";
+
+/// The name of the policy that denies KMS to a principal whose change in the upstream's IAM could not be copied. It is
+/// also the `Sid` in the trust policy of a role that was created only to hold that policy.
+pub const NOT_APPLIED: &str = "KeyrumNotApplied";
 
 /// Returns whether an access key ID has the form of one that AWS or another emulator has issued.
 pub fn looks_issued(id: &str, has_token: bool) -> bool {
@@ -70,9 +76,25 @@ pub enum NoFallback {
     AccountDeclared,
     /// `--enforce-iam` is on.
     AllAccountsEnforced,
+    /// Seed files define roles in the account, and none of them mentions this one.
+    NotInSeedFiles,
+    /// The upstream has the role, and Keyrum only a placeholder.
+    NotCopied,
 }
 
 impl State {
+    /// Checks whether the sessions of a role that does not exist have a root user's permissions.
+    ///
+    /// Unlike [`fallback`](Self::fallback), this heeds the seed files. A policy may still name any role, because a
+    /// template that names an administrator's role must load. No logged command depends on the result.
+    pub fn session_fallback(&self, account: AccountId, name: &str, enforcement: Enforcement) -> Result<(), NoFallback> {
+        if self.role(account, name).is_some_and(|role| role.trust.text().contains(NOT_APPLIED)) {
+            return Err(NoFallback::NotCopied);
+        }
+        self.fallback(ClaimedName::Role(account, name), enforcement)?;
+        if self.stacks().omits_role(account, name) { Err(NoFallback::NotInSeedFiles) } else { Ok(()) }
+    }
+
     /// Checks whether a name falls back to a root user.
     pub fn fallback(&self, claimed: ClaimedName<'_>, enforcement: Enforcement) -> Result<(), NoFallback> {
         let enforces_all = enforcement == Enforcement::AllAccounts;

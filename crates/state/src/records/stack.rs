@@ -84,6 +84,24 @@ impl AmbiguousName {
     }
 }
 
+/// The start of the names of the entries that say which roles the seed files admit. The entry `PREFIX:ACCOUNT` means
+/// that the files define a role in that account, and `PREFIX:ACCOUNT:NAME` that they only mention that role.
+const ROLES_PREFIX: &str = "note:roles:";
+
+impl StackResource {
+    /// Returns the entries for an account in which the seed files define roles, and mention these other ones.
+    pub fn role_entries<'n>(account: AccountId, mentioned: impl IntoIterator<Item = &'n str>) -> Vec<Self> {
+        let of_roles = mentioned.into_iter().map(|name| format!("{ROLES_PREFIX}{account}:{name}"));
+        let names = std::iter::once(format!("{ROLES_PREFIX}{account}")).chain(of_roles);
+        names.map(|arn| Self { arn, ..Self::default() }).collect()
+    }
+
+    /// Returns the account of one of the [`role_entries`](Self::role_entries), or `None` for any other entry.
+    pub fn account_of_role_entry(&self) -> Option<AccountId> {
+        self.arn.strip_prefix(ROLES_PREFIX)?.split(':').next()?.parse().ok()
+    }
+}
+
 /// The resources of all stacks, in all Regions.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<StackResource>", into = "Vec<StackResource>")]
@@ -129,6 +147,12 @@ impl Stacks {
         let previous = self.get(arn).cloned();
         self.0.remove_mut(arn);
         previous
+    }
+
+    /// Returns whether the seed files define roles in an account, and do not mention another one of this name.
+    pub(crate) fn omits_role(&self, account: AccountId, name: &str) -> bool {
+        let of_account = format!("{ROLES_PREFIX}{account}");
+        self.get(&of_account).is_some() && self.get(&format!("{of_account}:{name}")).is_none()
     }
 
     /// Returns the logical ID of the resource with an ARN.

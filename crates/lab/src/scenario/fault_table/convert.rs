@@ -85,7 +85,7 @@ impl FaultTable {
             Kind::HalfOpen => Action::HalfOpen,
             Kind::CertificatesEnd => Action::ExpireCertificates,
             Kind::Away => Action::Away(self.advance_ms()),
-            Kind::Outage => Action::Outage { mode: OutageMode::Unavailable, kms_only: None },
+            Kind::Outage => Action::Outage { mode: OutageMode::Unavailable, kms_only: false },
             Kind::Answer => Action::Answer(Answer {
                 answer: self.parse_answer().unwrap_or(ApiFaultEffect::Silence),
                 operations: self.operations.clone().unwrap_or_default(),
