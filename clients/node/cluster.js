@@ -967,7 +967,8 @@ class Cluster {
     if (!this.#facts) return 'The cluster is not running.\n';
     // The explorer takes new output for the application's own.
     const isDetailed = !this.#isAttached;
-    return report(this.endpoint, { causes, endedFaults: this.#injected.ended, output: this.output(), isDetailed });
+    const [output, project] = [this.output(), this.#facts.project];
+    return report(this.endpoint, { causes, endedFaults: this.#injected.ended, output, project, isDetailed });
   }
 
   /** @param {any[]} [errors] The errors of a failed test. */

@@ -1,6 +1,7 @@
 declare const _exports: {
     auditDirectory: typeof auditDirectory;
     devFlags: typeof devFlags;
+    enforcesIam: typeof enforcesIam;
     extractRole: typeof extractRole;
     hasUpstream: typeof hasUpstream;
     startsWithUnseededKeys: typeof startsWithUnseededKeys;
@@ -37,7 +38,12 @@ declare function extractRole(flags: string[]): {
     others: string[];
 };
 /**
- * Returns the flags that configure the cluster of these options. `keyrum dev` rejects a repeated flag.
+ * Returns the flags that configure the cluster of these options. `keyrum dev` reads the others from keyrum.toml.
  * @param {import('./index.js').Options} options
  */
 declare function devFlags({ regions, nodes, seedFiles, seedParameters, enforceIam, flags }: import('./index.js').Options): string[];
+/**
+ * Returns whether the flags turn IAM enforcement on.
+ * @param {string[]} flags
+ */
+declare function enforcesIam(flags: string[]): boolean;

@@ -68,17 +68,34 @@ function extractRole(flags) {
 }
 
 /**
- * Returns the flags that configure the cluster of these options. `keyrum dev` rejects a repeated flag.
+ * Returns the flags that configure the cluster of these options. `keyrum dev` reads the others from keyrum.toml.
  * @param {import('./index.js').Options} options
  */
-function devFlags({ regions = [], nodes = 1, seedFiles = [], seedParameters = {}, enforceIam = false, flags = [] }) {
+function devFlags({ regions = [], nodes = 1, seedFiles = [], seedParameters = {}, enforceIam, flags = [] }) {
   const all = ['--nodes', String(nodes)];
   if (regions.length > 0) all.push('--regions', regions.join(','));
   all.push(...[seedFiles].flat().map((file) => `--seed-file=${file}`));
   all.push(...Object.entries(seedParameters).map(([name, value]) => `--seed-parameter=${name}=${value}`));
   if (!extract(flags, '--data').value) all.push('--ephemeral');
-  if (enforceIam && !flags.includes('--enforce-iam')) all.push('--enforce-iam');
+  if (enforceIam !== undefined) all.push(`--enforce-iam=${Boolean(enforceIam)}`);
   return [...all, ...extractRole(flags).others];
 }
 
-module.exports = { auditDirectory, devFlags, extractRole, hasUpstream, startsWithUnseededKeys, withOwnAuditDirectory };
+/**
+ * Returns whether the flags turn IAM enforcement on.
+ * @param {string[]} flags
+ */
+function enforcesIam(flags) {
+  const last = flags.findLast((flag) => flag.split('=')[0] === '--enforce-iam');
+  return /^--enforce-iam(=(true|1|yes|on))?$/i.test(last ?? '');
+}
+
+module.exports = {
+  auditDirectory,
+  devFlags,
+  enforcesIam,
+  extractRole,
+  hasUpstream,
+  startsWithUnseededKeys,
+  withOwnAuditDirectory,
+};

@@ -30,7 +30,7 @@ export type Stack = {
     }>;
 };
 /**
- * The addresses of the cluster's endpoint and nodes, and its stacks if it has loaded templates.
+ * The addresses of the cluster's endpoint and nodes, and its stacks and project file if it has any.
  */
 export type Facts = {
     endpoint: string;
@@ -38,7 +38,11 @@ export type Facts = {
         nodes: Node[];
     }>;
     stacks?: Stack[] | undefined;
+    project?: string | undefined;
 };
+/**
+ * The nearest keyrum.toml describes the deployment. An option overrides the setting of its name.
+ */
 export type Options = {
     /**
      * Region names (default: us-east-1, eu-west-1). Unsigned requests go to the first.
@@ -59,7 +63,7 @@ export type Options = {
     seedParameters?: Record<string, string> | undefined;
     /**
      * Reject unknown roles, principals and access keys, instead of treating them as the
-     * root user (default: false).
+     * root user.
      */
     enforceIam?: boolean | undefined;
     /**

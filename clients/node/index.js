@@ -21,11 +21,13 @@ const { findProgram } = require('./program.js');
  */
 
 /**
- * The addresses of the cluster's endpoint and nodes, and its stacks if it has loaded templates.
- * @typedef {{ endpoint: string, regions: Record<string, { nodes: Node[] }>, stacks?: Stack[] }} Facts
+ * The addresses of the cluster's endpoint and nodes, and its stacks and project file if it has any.
+ * @typedef {{ endpoint: string, regions: Record<string, { nodes: Node[] }>, stacks?: Stack[],
+ *   project?: string }} Facts
  */
 
 /**
+ * The nearest keyrum.toml describes the deployment. An option overrides the setting of its name.
  * @typedef {object} Options
  * @property {string[]} [regions] Region names (default: us-east-1, eu-west-1). Unsigned requests go to the first.
  * @property {number} [nodes] The number of nodes in each Region (default: 1). Use 3 to test failover.
@@ -33,7 +35,7 @@ const { findProgram } = require('./program.js');
  *   start and after each reset. To choose a stack name or Region, write `STACK@REGION=FILE`.
  * @property {Record<string, string>} [seedParameters] The parameters of the templates.
  * @property {boolean} [enforceIam] Reject unknown roles, principals and access keys, instead of treating them as the
- *   root user (default: false).
+ *   root user.
  * @property {string[]} [flags] Additional flags for `keyrum dev`, such as `['--audit', 'audit']`. `--role` has
  *   the effect of `Cluster.asRole`.
  * @property {string} [program] The path of the `keyrum` binary (default: the result of `findProgram()`).

@@ -18,11 +18,13 @@ declare function diagnose(endpoint: string, faults: number[]): Promise<string[]>
  * @param {string[] | Promise<string[]>} parts.causes
  * @param {string[]} parts.endedFaults Descriptions of the faults whose scopes have ended.
  * @param {string} parts.output
+ * @param {string | undefined} parts.project The path of the project file.
  * @param {boolean} parts.isDetailed Whether to show the messages of failed calls, and collapse repeated calls.
  */
-declare function report(endpoint: string, { causes: diagnosis, endedFaults, output, isDetailed }: {
+declare function report(endpoint: string, { causes: diagnosis, endedFaults, output, project, isDetailed }: {
     causes: string[] | Promise<string[]>;
     endedFaults: string[];
     output: string;
+    project: string | undefined;
     isDetailed: boolean;
 }): Promise<string>;

@@ -29,9 +29,10 @@ async function diagnose(endpoint, faults) {
  * @param {string[] | Promise<string[]>} parts.causes
  * @param {string[]} parts.endedFaults Descriptions of the faults whose scopes have ended.
  * @param {string} parts.output
+ * @param {string | undefined} parts.project The path of the project file.
  * @param {boolean} parts.isDetailed Whether to show the messages of failed calls, and collapse repeated calls.
  */
-async function report(endpoint, { causes: diagnosis, endedFaults, output, isDetailed }) {
+async function report(endpoint, { causes: diagnosis, endedFaults, output, project, isDetailed }) {
   const query = (/** @type {string} */ path) => request(endpoint, 'GET', path, { timeout: QUERY_LIMIT });
   const unknown = (/** @type {Error} */ error) => [`unknown: ${error.message}`];
   const log = query('calls');
@@ -48,6 +49,7 @@ async function report(endpoint, { causes: diagnosis, endedFaults, output, isDeta
   if (others.some(isNew)) sections.push(section('Failed requests to other services', others.filter(isNew)));
   sections.push(section('KMS calls', [...missedWaits.filter(isNew), ...calls]), section('Active faults', faults));
   if (endedFaults.length > 0) sections.push(section('Faults of scopes that have ended', endedFaults));
+  if (project && !output.includes(project)) sections.push(section('Project file', [project]));
   if (output) sections.push(`The cluster's output ends with:\n${output}\n`);
   return sections.join('');
 }

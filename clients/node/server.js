@@ -11,7 +11,7 @@ const { setTimeout: sleep } = require('node:timers/promises');
 
 const { acceptsUnknownKey } = require('./control.js');
 const { KeyrumError } = require('./errors.js');
-const { devFlags } = require('./flags.js');
+const { devFlags, enforcesIam } = require('./flags.js');
 const { findProgram } = require('./program.js');
 
 /** How many lines of the cluster's output to show after a failure. */
@@ -133,7 +133,7 @@ class ExplorerServer {
         "the test requires seed files, but the explorer's cluster has none: pass --seed-file to `keyrum lab explore`",
       );
     }
-    if (devFlags(options).includes('--enforce-iam') && (await acceptsUnknownKey(facts.endpoint))) {
+    if (enforcesIam(devFlags(options)) && (await acceptsUnknownKey(facts.endpoint))) {
       throw new KeyrumError(
         "the test requires IAM enforcement, but the explorer's cluster has none: " +
           'pass --enforce-iam to `keyrum lab explore`',

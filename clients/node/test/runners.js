@@ -17,14 +17,15 @@ const FRAMEWORKS = {
  * @param {string} program
  * @param {string[]} args
  * @param {Record<string, string>} [variables]
+ * @param {string} [cwd]
  * @returns {Promise<{ status: number | null, output: string }>}
  */
-function run(program, args, variables) {
+function run(program, args, variables, cwd = ROOT) {
   const env = { ...process.env, ...variables };
   // With this variable, a nested test runner would send its results to the outer runner.
   delete env.NODE_TEST_CONTEXT;
   return new Promise((resolve) => {
-    const child = execFile(program, args, { cwd: ROOT, env, maxBuffer: Infinity }, (_, stdout, stderr) =>
+    const child = execFile(program, args, { cwd, env, maxBuffer: Infinity }, (_, stdout, stderr) =>
       resolve({ status: child.exitCode, output: stripVTControlCharacters(stdout + stderr) }),
     );
   });

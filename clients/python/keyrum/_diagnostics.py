@@ -20,7 +20,10 @@ def sections(cluster: Cluster, error: BaseException | None, causes: list[str]) -
         found = [("keyrum calls", _calls(cluster, causes)), ("keyrum faults", _faults(cluster, error))]
     except KeyrumError as failure:
         found = [("keyrum calls", f"The calls and faults are not available: {failure}")]
-    return [(title, text) for title, text in [*found, ("keyrum dev", cluster.output())] if text]
+    output, project = cluster.output(), cluster._facts.get("project") if cluster._facts else None
+    if project and project not in output:
+        found.append(("keyrum project", project))
+    return [(title, text) for title, text in [*found, ("keyrum dev", output)] if text]
 
 
 def _calls(cluster: Cluster, causes: list[str]) -> str:

@@ -52,9 +52,21 @@ def override(flags: Sequence[str], closer: Sequence[str]) -> list[str]:
     return [*(extract_all(flags, "--seed-file")[1] if has_seeds else flags), *closer]
 
 
-def with_enforcement(flags: Sequence[str], enforce_iam: bool) -> list[str]:
-    """Return the flags, with `--enforce-iam` if it is requested. `keyrum dev` rejects a repeated flag."""
-    return [*flags, ENFORCE_IAM] if enforce_iam and ENFORCE_IAM not in flags else [*flags]
+def with_enforcement(flags: Sequence[str], enforce_iam: bool | None) -> list[str]:
+    """Return the flags, after the one for `enforce_iam` unless that is None."""
+    return [*flags] if enforce_iam is None else [f"{ENFORCE_IAM}={str(bool(enforce_iam)).lower()}", *flags]
+
+
+def enforcement(flags: Sequence[str]) -> bool | None:
+    """Return whether the flags turn IAM enforcement on, or None if they do not mention it."""
+    values = [value for name, _, value in (flag.partition("=") for flag in flags) if name == ENFORCE_IAM]
+    return values[-1].lower() in ("", "true", "1", "yes", "on") if values else None
+
+
+def project_choice(flags: Sequence[str]) -> list[str]:
+    """Return the flags that choose the project file."""
+    named, others = extract(flags, "--project")
+    return ["--no-project"] if "--no-project" in others else [f"--project={named}"] if named else []
 
 
 def variable(name: str) -> str:

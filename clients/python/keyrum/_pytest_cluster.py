@@ -26,7 +26,6 @@ from ._environment import (
     keyrum_endpoint,
 )
 from ._fixture_environment import FixtureEnvironment
-from ._flags import ENFORCE_IAM
 from ._foreign import ForeignIdentity
 from ._guard import refuse_aws_in_test
 from ._moto import ServiceUse, is_moto_active
@@ -35,8 +34,10 @@ from ._pytest_review import ReviewPlugin
 from ._pytest_settings import (
     USED,
     dev_flags,
+    enforces_iam,
     first_region,
     item_settings,
+    project_flags,
     seed_files,
     uses_cluster,
     xdist_worker,
@@ -206,7 +207,7 @@ class ClusterPlugin:
     def _default_identity(self) -> DefaultIdentity:
         # The explorer makes up access keys for every command but a rerun.
         has_explorer_keys = bool(explorer_facts()) and not self._config.getoption("keyrum_rerun")
-        return DefaultIdentity(prefers_role=ENFORCE_IAM in dev_flags(self._config) or has_explorer_keys)
+        return DefaultIdentity(prefers_role=has_explorer_keys or enforces_iam(self._config))
 
     @functools.cached_property
     def _foreign_identity(self) -> ForeignIdentity:
@@ -302,6 +303,7 @@ class ClusterPlugin:
     def _start(self) -> None:
         self.start_failure = None
         try:
+            self._cluster._project_flags = project_flags(self._config)
             self._cluster.start()
         except Exception as error:
             self.start_failure = error

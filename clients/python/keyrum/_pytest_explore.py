@@ -17,7 +17,15 @@ from ._explorer import Exploration, cluster_arguments, explore, required_selecto
 from ._flags import for_seeds, override
 from ._program import KeyrumError
 from ._pytest_rerun import rerun_command
-from ._pytest_settings import USED, dev_flags, item_settings, seed_files, session_explore_args, xdist_worker
+from ._pytest_settings import (
+    USED,
+    dev_flags,
+    item_settings,
+    project_flags,
+    seed_files,
+    session_explore_args,
+    xdist_worker,
+)
 
 if TYPE_CHECKING:
     from _pytest.terminal import TerminalReporter
@@ -176,6 +184,7 @@ def _explore(item: pytest.Item) -> Exploration:
     flags, explore_args = [*for_seeds(seed_files(config), {}), *dev_flags(config)], item_settings(item).explore_args
     arguments += override(cluster_arguments(flags), explore_args)
     try:
+        arguments = [*project_flags(config), *arguments]
         if reports := config.getoption("keyrum_explore_reports"):
             (directory / reports).mkdir(parents=True, exist_ok=True)
             arguments.append(f"--output={directory / reports / _report_name(item.nodeid)}")

@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any, cast
 
 import pytest
 
 from . import _flags
 from ._environment import is_switched_on
-from ._program import KeyrumError
+from ._program import KeyrumError, find_program
+from ._project import Project, read_project
 from ._review import STRICT_VARIABLE
 
 FIXTURES = {"keyrum_cluster", "keyrum_module_cluster", "keyrum_session_cluster"}
 
 # The attribute in which a test item holds the cluster that it has used. pytest has a stash only from version 7 on.
 USED = "_keyrum_cluster"
+
+# The attribute in which the configuration holds its project.
+PROJECT = "_keyrum_project"
 
 MARKER_HELP = (
     "keyrum(environment=BOOL, strict=BOOL, explore=BOOL, explore_args=[ARG, ...]): whether keyrum_cluster sets the AWS "
@@ -34,7 +41,7 @@ def add_options(parser: pytest.Parser) -> None:
         "keyrum_enforce_iam",
         "Whether the keyrum_cluster fixture rejects unknown roles, principals and access keys",
         type="bool",
-        default=False,
+        default=None,
     )
     parser.addini("keyrum_seed_files", "Seed files and templates, relative to this file", type="args", default=[])
     parser.addini("keyrum_seed_parameters", "Parameters of the templates, each as NAME=VALUE", type="args", default=[])
@@ -85,10 +92,36 @@ def uses_cluster(item: pytest.Item) -> bool:
     return not FIXTURES.isdisjoint(getattr(item, "fixturenames", ()))
 
 
+def project(config: pytest.Config) -> Project:
+    """Return the project of pytest's root directory, or else that of the directory in which pytest was started."""
+    if not hasattr(config, PROJECT):
+        program, choice = find_program(), _flags.project_choice(config.getini("keyrum_flags"))
+        start = config.invocation_params.dir
+        # The path in a flag or variable is relative to the start.
+        directory = start if choice or os.environ.get("KEYRUM_PROJECT") else config.rootpath
+        found = read_project(program, choice, directory)
+        setattr(config, PROJECT, found if found.file or directory == start else read_project(program, choice, start))
+    return cast("Project", getattr(config, PROJECT))
+
+
+def project_flags(config: pytest.Config) -> list[str]:
+    """Return the flags that name the project file to a command in any directory."""
+    found = project(config)
+    return [found.flag] if found.file else []
+
+
+def _settings(config: pytest.Config) -> Mapping[str, Any]:
+    """Return the project's settings, or none if it cannot be read. The cluster's start reports that."""
+    with contextlib.suppress(KeyrumError):
+        return project(config).settings
+    return {}
+
+
 def first_region(config: pytest.Config) -> str:
     """Return the Region of a client that has none, before the cluster has started."""
-    regions = config.getini("keyrum_regions") or [_flags.setting(config.getini("keyrum_flags"), "--regions")]
-    return str(regions[0] or "us-east-1").split(",")[0]
+    from_flags = _flags.setting(config.getini("keyrum_flags"), "--regions")
+    regions = config.getini("keyrum_regions") or (from_flags and from_flags.split(","))
+    return str((regions or _settings(config).get("regions", ["us-east-1"]))[0])
 
 
 def xdist_worker(config: pytest.Config) -> str | None:
@@ -107,9 +140,22 @@ def seed_files(config: pytest.Config) -> list[str]:
     return files
 
 
+def _own_flags(config: pytest.Config) -> list[str]:
+    enforce_iam = config.getini("keyrum_enforce_iam")
+    return _flags.with_enforcement(
+        config.getini("keyrum_flags"), enforce_iam if isinstance(enforce_iam, bool) else None
+    )
+
+
+def enforces_iam(config: pytest.Config) -> bool:
+    """Return whether the options or the project turn IAM enforcement on."""
+    is_enforced = _flags.enforcement(_own_flags(config))
+    return bool(_settings(config).get("enforce_iam")) if is_enforced is None else is_enforced
+
+
 def dev_flags(config: pytest.Config) -> list[str]:
     """Return the flags for `keyrum dev`, apart from `seed_files`. Each xdist worker gets its own audit subdirectory."""
-    flags = _flags.with_enforcement(config.getini("keyrum_flags"), config.getini("keyrum_enforce_iam"))
+    flags = _own_flags(config)
     flags += [f"--seed-parameter={parameter}" for parameter in config.getini("keyrum_seed_parameters")]
     audit, worker = _flags.setting(flags, "--audit"), xdist_worker(config)
     if audit and worker:

@@ -36,10 +36,11 @@ class Stack(TypedDict):
 
 class _OptionalFacts(TypedDict, total=False):
     stacks: list[Stack]
+    project: str
 
 
 class Facts(_OptionalFacts):
-    """The addresses of the cluster's endpoint and nodes, and its stacks if it has loaded templates."""
+    """The addresses of the cluster's endpoint and nodes, and its stacks and project file if it has any."""
 
     endpoint: str
     regions: dict[str, Nodes]

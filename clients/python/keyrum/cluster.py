@@ -23,6 +23,7 @@ from ._faults import InjectedFaults, cleared_faults
 from ._moto import explain_missing_role
 from ._process import POLL_INTERVAL, DevProcess
 from ._program import KeyrumError, find_program, forward_warnings, warn
+from ._project import Project, read_project
 from ._proxy import bypass_proxy
 from ._review import STRICT_VARIABLE, ask_for_lines, print_notices, strict_failure
 from ._roles import Roles, Selection
@@ -58,13 +59,15 @@ class Cluster:
         *,
         seed_files: Sequence[str | os.PathLike[str]] = (),
         seed_parameters: Mapping[str, str] | None = None,
-        enforce_iam: bool = False,
+        enforce_iam: bool | None = None,
         flags: Sequence[str] = (),
         program: str | os.PathLike[str] | None = None,
         start_limit: float = 60,
         strict: bool | None = None,
     ) -> None:
         """Configure a cluster. Start it with a `with` block or with `start()`.
+
+        The nearest keyrum.toml describes the deployment. `regions` to `enforce_iam` override its settings.
 
         regions: Region names, by default us-east-1 and eu-west-1. Unsigned requests go to the first Region.
         nodes: the number of nodes in each Region. A Region of three nodes stays available when one is killed.
@@ -85,6 +88,8 @@ class Cluster:
             flags = _flags.extract(_flags.extract(flags, "--role")[1], "--role-source-arn")[1]
         self._roles = Roles(self._create_session, role)
         self._flags = ["--nodes", str(nodes), *(["--regions", ",".join(regions)] if regions else []), *flags]
+        # A test runner may look for the project file elsewhere than in the working directory.
+        self._project_flags: list[str] = []
         self._program = program
         self._start_limit = start_limit
         self._process: DevProcess | None = None
@@ -127,14 +132,14 @@ class Cluster:
         self._certificate = Path(certificate).absolute() if certificate else None
         self._forwards = bool(_flags.setting(self._flags, "--forward"))
         facts = explorer_facts()
-        if facts and self._enforces_iam:
+        if facts and _flags.enforcement(self._flags):
             require_enforcement(ControlApi(facts["endpoint"]))
         if facts and self._has_seed_files:
             require_seeds(facts)
         self._facts = facts
         try:
             if self._facts is None:
-                self._process = DevProcess(find_program(self._program), self._flags)
+                self._process = DevProcess(find_program(self._program), [*self._project_flags, *self._flags])
                 self._facts = self._process.wait_until_ready(self._start_limit)
             bypass_proxy(self.endpoint)
             self._expire_sessions()
@@ -581,7 +586,10 @@ class Cluster:
 
     @property
     def _enforces_iam(self) -> bool:
-        return _flags.ENFORCE_IAM in self._flags
+        if (is_enforced := _flags.enforcement(self._flags)) is not None:
+            return is_enforced
+        choice = Project(self.facts.get("project")).flag
+        return bool(read_project(find_program(self._program), [choice]).settings.get("enforce_iam"))
 
     @property
     def _control(self) -> ControlApi:
