@@ -13,7 +13,7 @@ use keyrum_control::region_client::{RegionClient, RegionError};
 use keyrum_node::parse_errors;
 use keyrum_node::topology::line_of;
 use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
-use keyrum_server::admin::identities::{IdentityAction, IdentityChange, IdentityList};
+use keyrum_server::admin::identities::{ApplySummary, IdentityAction, IdentityChange, IdentityList};
 use keyrum_server::{IdentitiesForm, IdentityFileError};
 use keyrum_service::check_identities;
 use keyrum_state::Organization;
@@ -29,7 +29,7 @@ mod line_numbers;
 
 use line_numbers::LineIndex;
 
-pub use bootstrap::declare_initial_identities;
+pub use bootstrap::declare_identities;
 
 /// How often a node is polled for its progress while it applies a file.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -188,16 +188,15 @@ impl IdentitiesFile {
         })
     }
 
-    /// Applies the file, and shows the progress. With `replace`, existing identities that differ from the file are
-    /// overwritten.
-    pub async fn apply(&self, home: &RegionClient, replace: bool) -> Result<IdentityChange, RegionError> {
-        home.write(|node| self.apply_on(node, replace)).await
+    /// Applies the file, overwriting the identities that differ from it, and shows the progress.
+    pub async fn apply(&self, home: &RegionClient) -> Result<IdentityChange, RegionError> {
+        let request = IdentityAction::Apply { identities: self.contents.clone(), replace: true };
+        home.write(|node| self.send(node, &request)).await
     }
 
-    async fn apply_on(&self, node: AdminClient, replace: bool) -> Result<IdentityChange, AdminError> {
+    async fn send(&self, node: AdminClient, request: &IdentityAction) -> Result<IdentityChange, AdminError> {
         let label = format!("identities in {} processed", self.file.display());
         let progress = Progress::new(self.count, label);
-        let request = IdentityAction::Apply { identities: self.contents.clone(), replace };
         let watch = async {
             loop {
                 sleep(POLL_INTERVAL).await;
@@ -208,16 +207,21 @@ impl IdentitiesFile {
         };
         let applying = async {
             tokio::select! {
-                applied = node.change_identities(&request) => applied,
+                applied = node.change_identities(request) => applied,
                 () = watch => unreachable!("the progress loop never ends"),
             }
         };
         progress.report_during(applying).await
     }
 
-    /// Creates the identities that do not exist yet, and returns the summary to print. Does nothing if the client's
-    /// Region is not the home Region yet.
-    pub async fn declare(&self, first: &RegionClient) -> Result<String, IdentitiesError> {
+    /// Creates the new identities, applies the file's edits if `applies_edits`, and returns the summary to print. `node`
+    /// is the name of a node that is started on its own. Does nothing if the client's Region is not the home Region yet.
+    pub async fn declare(
+        &self,
+        first: &RegionClient,
+        node: Option<&str>,
+        applies_edits: bool,
+    ) -> Result<String, IdentitiesError> {
         let failed =
             |error: RegionError| IdentitiesError::ApplyFailed { file: self.file.clone(), cause: error.to_string() };
         let region = first.region();
@@ -230,8 +234,14 @@ impl IdentitiesFile {
             ));
         }
 
-        let replace = false;
-        Ok(startup_summary(&self.file, &self.apply(first, replace).await.map_err(failed)?))
+        let request = IdentityAction::Load {
+            identities: self.contents.clone(),
+            file_name: self.file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            node: node.map(str::to_owned),
+            applies_edits,
+        };
+        let change = first.write(|node| self.send(node, &request)).await.map_err(failed)?;
+        Ok(startup_summary(&self.file, &change))
     }
 }
 
@@ -252,15 +262,15 @@ fn parse(file: &Path, text: &str) -> Result<IdentitiesForm, IdentitiesError> {
 
 /// Returns the summary that is printed after the file has been applied at startup.
 fn startup_summary(file: &Path, change: &IdentityChange) -> String {
-    let (created, existing) = change
-        .applied
-        .as_ref()
-        .map_or((0, 0), |applied| (applied.created.len(), applied.unchanged + applied.differing.len()));
-    format!(
-        "keyrum: identities in {}: {created} created, {existing} already existed\n{}",
-        file.display(),
-        change_notes(change)
-    )
+    let none = ApplySummary::default();
+    let ApplySummary { created, replaced, unchanged, differing, .. } = change.applied.as_ref().unwrap_or(&none);
+    let left = differing.iter().filter(|it| !created.contains(&it.name) && !replaced.contains(&it.name));
+    let existing = unchanged + replaced.len() + left.count();
+
+    let mut text =
+        format!("keyrum: identities in {}: {} created, {existing} already existed\n", file.display(), created.len());
+    text.extend(replaced.iter().map(|name| format!("  applied the edits of {name}\n")));
+    text + &change_notes(change)
 }
 
 /// Returns the notes that follow the result of a change: identities that were skipped, newly generated secrets, and the
@@ -269,7 +279,7 @@ pub fn change_notes(change: &IdentityChange) -> String {
     let Some(applied) = &change.applied else {
         return describe_replication(change);
     };
-    let mut text = String::new();
+    let mut text = String::from_iter(applied.notes.iter().map(|note| format!("  {note}\n")));
     for identity in &applied.differing {
         let (name, fields) = (&identity.name, identity.fields.join(", "));
         text += &format!(

@@ -75,7 +75,8 @@ impl Catalog {
 
     /// Returns the word for the stacks' files in messages.
     pub(crate) fn noun(&self) -> &'static str {
-        if self.stacks.iter().all(|stack| stack.format == StackFormat::Template) { "template" } else { "seed file" }
+        let are_templates = self.stacks.iter().all(|stack| stack.format == StackFormat::Template);
+        if are_templates && !self.stacks.is_empty() { "template" } else { "seed file" }
     }
 
     /// Returns whether a top-level stack is among the loaded ones.

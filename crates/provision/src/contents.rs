@@ -16,6 +16,7 @@ use keyrum_node::switch::Switch;
 use keyrum_operator::identities::IdentitiesFile;
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_service::Service;
+use keyrum_service::baseline::UpdateScope;
 use keyrum_terminal::output;
 use keyrum_types::Region;
 
@@ -28,8 +29,9 @@ pub struct SeedOptions {
     /// Warn about a seed file that is invalid or cannot be applied, and start anyway
     #[arg(long, help_heading = DEPLOYMENT)]
     pub ignore_invalid_seed: bool,
-    /// Change existing keys, aliases and identities to match the templates, Terraform states and exports, as a stack
-    /// update would. A key that was removed from its file is disabled, and never deleted
+    /// Make existing keys, aliases and identities match the seed files, which also undoes changes made through the API.
+    /// By default, a start applies only what has changed in the seed files and the identities file. With =false, it only
+    /// creates what is new. A key that was removed from its file is disabled, and never deleted
     #[arg(long, switch(), help_heading = DEPLOYMENT)]
     pub update_stacks: Option<bool>,
     /// Load the organization of the Terraform states in --seed-file, and enforce its service control policies and
@@ -42,6 +44,14 @@ pub struct SeedOptions {
 }
 
 impl SeedOptions {
+    fn scope(&self) -> UpdateScope {
+        match self.update_stacks {
+            None => UpdateScope::Edits,
+            Some(true) => UpdateScope::Everything,
+            Some(false) => UpdateScope::Nothing,
+        }
+    }
+
     /// Returns what becomes of the organization of Terraform states. A failover check has no switch to resolve a
     /// conflict with the identity file's organization, so it then reports the states' policies as gaps.
     fn organization_use(&self, is_declared: bool) -> OrganizationUse<'_> {
@@ -106,9 +116,6 @@ impl InitialContents {
                 .or_else(|error| ignore_error(error, options.ignore_invalid_seed))?
         };
 
-        if options.update_stacks.unwrap_or(false) && seeds.as_ref().and_then(SeedFile::catalog).is_none() {
-            warn("--update-stacks has no effect, because the seed files only list keys");
-        }
         let is_declared = |arn: &str| identities.as_ref().is_some_and(|file| file.declares(arn));
         for warning in seeds.iter().flat_map(|seeds| seeds.warnings(is_declared)) {
             warn(&warning);
@@ -169,7 +176,7 @@ impl InitialContents {
 
         let options = install::Options {
             wait: self.waits_for_replicas,
-            update: self.options.update_stacks.unwrap_or(false),
+            scope: self.options.scope(),
             has_declared_organization: self.identities.as_ref().is_some_and(IdentitiesFile::has_organization),
         };
         let summary = seeds.apply(&nodes, options).await;
@@ -203,7 +210,8 @@ impl Provision for InitialContents {
     fn install<'a>(&'a self, home: &'a RegionClient, services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             if let Some(identities) = &self.identities {
-                self.print(&identities.declare(home).await?);
+                let applies_edits = self.options.scope() != UpdateScope::Nothing;
+                self.print(&identities.declare(home, None, applies_edits).await?);
             }
             match &self.seeds {
                 Some(seeds) => self.install_seeds(seeds, services).await,

@@ -33,10 +33,27 @@ pub(crate) struct Description {
     pub(crate) identities: Vec<(Position, Identity)>,
     /// The organization of the Terraform states, if it is to be loaded.
     pub(crate) organization: Option<Organization>,
+    /// The files in Keyrum's or local-kms's format.
+    pub(crate) key_lists: Vec<KeyList>,
     /// The stacks. A list of keys forms none.
     pub(crate) catalog: Catalog,
     /// The list of the stacks' loaded and skipped resources, for the user.
     pub(crate) summary: String,
+}
+
+/// A file that only lists keys.
+pub(crate) struct KeyList {
+    /// The file's path, and its default Region and account, whose change is no edit of the file.
+    pub(crate) name: String,
+    /// Whether a key that the file lacks was removed from it. A pipe may be another file, and an empty one an accident.
+    pub(crate) is_traceable: bool,
+    /// The keys, each with the Region of its seed.
+    pub(crate) keys: Vec<(Region, KeyRef)>,
+}
+
+impl KeyList {
+    /// The start of each list's name.
+    pub(crate) const PREFIX: &str = "the list of keys ";
 }
 
 /// A key with its replicas, and the place that defines it.
@@ -60,7 +77,7 @@ pub(crate) struct WantedKey {
 /// Where a key comes from, which decides what becomes of its differences.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeySource {
-    /// A file in Keyrum's or local-kms's format. The key is created with its policy, and a difference is only a warning.
+    /// A file in Keyrum's or local-kms's format. The key is created with its policy.
     KeyList,
     Template,
     /// A state, plan or export. The settings exist in AWS, so they load even if the API would reject them.
@@ -119,10 +136,17 @@ impl Description {
         }
     }
 
+    /// Returns the seed of each key and replica.
+    pub(crate) fn seeds_by_place(&self) -> BTreeMap<(&Region, KeyRef), &KeySeed> {
+        let seeds = self.keys.iter().map(|key| &key.seed);
+        seeds.flat_map(|seed| seed.regions().map(move |region| ((region, seed.key), seed))).collect()
+    }
+
     /// Adds the description of other files.
     pub(crate) fn append(&mut self, mut other: Self) {
         self.keys.append(&mut other.keys);
         self.wanted_keys.append(&mut other.wanted_keys);
+        self.key_lists.append(&mut other.key_lists);
         self.catalog.append(other.catalog);
         self.summary += &other.summary;
         self.organization = self.organization.take().or(other.organization);

@@ -13,19 +13,21 @@
 //!    policy may name a role that was created again after it.
 //! 5. `organization` installs that of the Terraform states, if it is loaded.
 //!
-//! An *update* is a start with `--update-stacks`. Any other start changes nothing that exists, because a restart must
-//! not restore a revoked permission, and only prints a *notice* of the differences. One comparison yields both a
-//! difference and the change that resolves it, so the notice and the update cannot disagree. A list of keys forms no
-//! stack, so no update applies to it.
+//! An *update* changes what exists. A restart must not restore a revoked permission, so by default it updates only the
+//! properties that `edits` finds changed in the files, and prints a *notice* of the other differences. With
+//! `--update-stacks`, it updates all. One comparison yields both a difference and the change that resolves it, so the
+//! notice and the update cannot disagree.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use keyrum_service::baseline::UpdateScope;
 use keyrum_state::Organization;
 
 use self::creation::Creation;
 pub(crate) use self::creation::group_by_region;
 use self::difference::Notice;
+use self::edits::ReplacedIds;
 use self::identity_update::ChangedIds;
 use self::plan::Plan;
 use self::record::Record;
@@ -41,6 +43,7 @@ mod absent_stacks;
 mod canonical_name;
 mod creation;
 mod difference;
+mod edits;
 mod execution;
 mod guessed_names;
 mod identity_update;
@@ -62,8 +65,8 @@ mod unrecorded;
 pub(crate) struct Options {
     /// Whether to wait even for the replicas that need no further settings.
     pub(crate) wait: bool,
-    /// Whether to change and remove the existing resources of stacks.
-    pub(crate) update: bool,
+    /// Which differences of the existing resources to resolve.
+    pub(crate) scope: UpdateScope,
     /// Whether the identity file has an organization, in which case the summary of that file covers it.
     pub(crate) has_declared_organization: bool,
 }
@@ -87,13 +90,13 @@ pub(crate) async fn run(
     let all_files = Position::of_file(names);
     let failed = |cause: String| SeedFileError::failed(&all_files, cause);
     let has_stacks = !description.catalog.stacks.is_empty();
-    let update = options.update && has_stacks;
     let mut notice = Notice::default();
 
     let mut regions = Regions::read(nodes).await.map_err(failed)?;
+    let mut baseline = edits::read(description, &regions, options.scope);
     let mut record = Record::default();
     if has_stacks {
-        record = Record::begin(description, files, &regions, update, &mut notice)
+        record = Record::begin(description, files, &regions, &baseline, &mut notice)
             .await
             .map_err(|problem| SeedFileError::Stacks { problem })?;
     } else {
@@ -104,6 +107,7 @@ pub(crate) async fn run(
     let creation = Creation { keys: &description.keys, all_files: &all_files, nodes, wait: options.wait || has_stacks };
     let mut keys_created = 0;
     let mut identities_created = 0;
+    let mut replaced_ids = ReplacedIds::default();
     for is_first_pass in [true, false] {
         // A conflict creates nothing, and a plan changes nothing, so neither leaves the files partly loaded.
         let created = creation.run().await;
@@ -113,24 +117,25 @@ pub(crate) async fn run(
         keys_created += created?;
         regions.refresh().await.map_err(failed)?;
 
-        let plan = Plan::new(description, &regions, &mut record.entries, update, &mut notice);
+        let plan = Plan::new(description, &regions, &mut record.entries, &mut baseline, &mut replaced_ids, &mut notice);
         if is_first_pass && plan.is_err() && !record.adds_keys {
             record.withdraw(&regions).await;
         }
         let plan = plan?;
         identities_created += plan.identities_created;
+        baseline.begin(regions.home.log(), &plan.changed).await.map_err(|error| failed(error.to_string()))?;
         execution::execute(plan, &regions, &all_files).await?;
 
         regions.refresh().await.map_err(failed)?;
         record.follow_new_arns(&regions);
-        if !update || notice.changes.is_empty() {
+        if notice.resolved.is_empty() {
             break;
         }
     }
 
     let mut summary = creation.summary(&regions.states, keys_created);
     if let Some(wanted) = &description.organization {
-        let installed = organization::install(wanted, regions.home, update).await;
+        let installed = organization::install(wanted, &description.catalog, regions.home, options.scope).await;
         summary += &installed.map_err(|error| failed(error.to_string()))?;
     } else if !options.has_declared_organization
         && let Some(Organization { id, .. }) = regions.home_state().organization()
@@ -141,14 +146,16 @@ pub(crate) async fn run(
         );
     }
     if has_stacks {
-        let name_warnings = record.finish(description, files, &regions, update, &mut notice).await.map_err(failed)?;
+        let name_warnings =
+            record.finish(description, files, &regions, &baseline, &mut notice).await.map_err(failed)?;
         let existing = description.identities.len().saturating_sub(identities_created);
         summary += &format!(
             "keyrum: roles, users and managed policies: {identities_created} created, {existing} already existed\n{}{name_warnings}",
             description.summary
         );
     }
-    summary += &notice.render(update, description.catalog.noun());
+    baseline.finish(regions.home.log()).await.map_err(|error| failed(error.to_string()))?;
+    summary += &notice.render(options.scope, description.catalog.noun());
     Ok(Installed { summary, stacks: installed_stacks(description, &regions) })
 }
 

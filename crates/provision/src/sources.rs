@@ -17,13 +17,13 @@ use keyrum_types::text::{self, TextDecodeError};
 
 use crate::defaults::SeedDefaults;
 use crate::deployed::{self, Document};
-use crate::description::{DescribedKey, Description};
+use crate::description::{DescribedKey, Description, KeyList};
 use crate::error::SeedFileError;
 use crate::install::group_by_region;
 use crate::key_list;
 use crate::mentioned_roles::MentionedRoles;
 use crate::position::Position;
-use crate::stack_names::StackFiles;
+use crate::stack_names::{StackFiles, is_recordable};
 use crate::template::{self, Problem, TemplateSource};
 use crate::unknown_format;
 use crate::yaml::{LineError, misread_line};
@@ -228,6 +228,13 @@ fn add_key_list(
     let mut skipped = Vec::new();
     let keys = key_list::parse(file, text, &SeedDefaults { region, ..*defaults }, &mut skipped)
         .map_err(|LineError(line, problem)| invalid_text(&Position::new(file, line), problem))?;
+    let path = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    let path = path.to_string_lossy().replace('\n', " ");
+    description.key_lists.push(KeyList {
+        name: format!("{}{path} for {} in {region}", KeyList::PREFIX, defaults.account),
+        is_traceable: is_recordable(file) && !text.trim().is_empty(),
+        keys: keys.iter().map(|key| (key.seed.region.clone(), key.seed.key)).collect(),
+    });
     description.add_key_list(keys);
 
     let locate = |LineError(line, problem)| (Position::new(file, line), problem);

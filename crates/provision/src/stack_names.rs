@@ -120,7 +120,7 @@ fn project(file: &Path) -> PathBuf {
 }
 
 /// Returns whether a path can be recorded. A pipe or standard input identifies no project, and JSON holds only UTF-8.
-fn is_recordable(file: &Path) -> bool {
+pub(crate) fn is_recordable(file: &Path) -> bool {
     file.is_file() && file.to_str().is_some_and(|path| path != "/dev/stdin")
 }
 

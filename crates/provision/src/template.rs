@@ -280,6 +280,7 @@ fn translate_stacks(
         wanted_keys: keys.wanted_keys,
         identities,
         organization: None,
+        key_lists: Vec::new(),
         catalog: report.catalog,
         summary,
     })

@@ -8,6 +8,7 @@
 //! This crate knows neither HTTP nor wire names. It keeps nothing in memory that must survive a crash: only caches of
 //! unsealed key material and identity secrets, spare RSA key pairs, and key usage that is not committed yet.
 
+pub mod baseline;
 mod bulk_load;
 mod clock;
 mod domain_key;
@@ -40,8 +41,9 @@ pub use domain_key::{DomainKeyError, DomainKeyStatus, DomainKeyVersionStatus};
 pub use error::ServiceError;
 pub use faults::propagation::{ChannelProgress, NextMessage, Propagation, PropagationQuery};
 pub use identities::{
-    AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError, IdentityReplication,
-    IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities, is_issued_token, undeclared_role_of,
+    AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError, IdentityFileStart,
+    IdentityReplication, IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities, declared_resource,
+    is_issued_token, undeclared_role_of,
 };
 pub use key_stores::backend::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 pub use keyrum_crypto::{AttestationError, AttestationRoots, EncryptionContext};

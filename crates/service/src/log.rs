@@ -11,7 +11,10 @@ use std::time::Duration;
 
 use keyrum_consensus::{Group, ProposalResult, ReadMode};
 use keyrum_runtime::{Span, World};
-use keyrum_state::{Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Refusal, State, decide};
+use keyrum_state::command::RecordStackResources;
+use keyrum_state::{
+    Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Refusal, StackResource, State, decide,
+};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{CodeProbe, LogIndex, Mechanism};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -312,6 +315,32 @@ impl LogClient {
     /// Returns this Region's latest state, for reading its identities.
     pub async fn latest_identities(&self) -> Result<Arc<State>, ServiceError> {
         Ok(self.group.read(ReadMode::Linearizable).await?)
+    }
+
+    /// Stores or removes entries of the record of stacks, each by its ARN, in as many log entries as they need.
+    pub(crate) async fn record_stack_entries(
+        &self,
+        changes: Vec<(String, Option<StackResource>)>,
+    ) -> Result<(), ServiceError> {
+        /// The size from which a log entry takes no further changes.
+        const ENTRY_BYTES: usize = 128 << 10;
+
+        let mut pending = changes.into_iter().peekable();
+        while pending.peek().is_some() {
+            let mut changes = Vec::new();
+            let mut bytes = 0;
+            while let Some((arn, entry)) = pending.next_if(|_| bytes < ENTRY_BYTES) {
+                bytes += 2 * arn.len() + entry.iter().flat_map(|entry| &entry.parts).map(String::len).sum::<usize>();
+                changes.push((arn, entry));
+            }
+            self.propose_as_region(RecordStackResources { changes }.into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the state that this node has applied has a feature.
+    pub(crate) fn has_feature(&self, feature: Feature) -> bool {
+        self.group.state().has(feature)
     }
 
     /// Waits a limited time for a feature level, which the leader raises soon after startup. If the level is still too

@@ -26,12 +26,10 @@ use keyrum_types::{
 use tokio::sync::Mutex;
 
 use crate::CUSTOM_MATERIAL_TAG;
+use crate::baseline::Baseline;
 use crate::bulk_load::{PROPOSAL_BATCH_SIZE, empty_state};
 use crate::secrets::key_name;
 use crate::{AuditTrace, ReplicateKeyInput, RequestContext, Service, ServiceError};
-
-/// The size from which a log entry takes no further records of stack resources.
-const STACK_ENTRY_BYTES: usize = 128 << 10;
 
 /// The description of a key in a seed file.
 pub struct KeySeed {
@@ -373,23 +371,16 @@ impl Service {
         self.log().propose(&context, command).await.map(drop)
     }
 
-    /// Makes `stacks` the Region's record. If this node has it already, there is no log entry.
+    /// Makes `stacks` the Region's record, apart from the entries of its [`Baseline`]. If this node has it already,
+    /// there is no log entry.
     pub async fn record_stacks(&self, stacks: &Stacks) -> Result<(), ServiceError> {
         let recorded = self.group().state().stacks().clone();
         let mut differing = Vec::from_iter(stacks.iter().filter(|new| recorded.get(&new.arn) != Some(new)));
         differing.extend(recorded.iter().filter(|old| stacks.get(&old.arn).is_none()));
+        differing.retain(|entry| !Baseline::is_entry(entry));
 
-        let mut pending = differing.into_iter().peekable();
-        while pending.peek().is_some() {
-            let mut changes = Vec::new();
-            let mut bytes = 0;
-            while let Some(resource) = pending.next_if(|_| bytes < STACK_ENTRY_BYTES) {
-                bytes += 2 * resource.arn.len() + resource.parts.iter().map(String::len).sum::<usize>();
-                changes.push((resource.arn.clone(), stacks.get(&resource.arn).cloned()));
-            }
-            self.log().propose_as_region(command::RecordStackResources { changes }.into()).await?;
-        }
-        Ok(())
+        let changes = differing.into_iter().map(|entry| (entry.arn.clone(), stacks.get(&entry.arn).cloned()));
+        self.log().record_stack_entries(changes.collect()).await
     }
 
     /// Returns the time on this node's system clock.

@@ -53,8 +53,8 @@ async fn a_state_is_a_stack() {
     for (id, grant, flags, differs, (stored_id, stored_grant)) in [
         (old_id, 1, &[][..], false, (old_id, 1)),
         (old_id, 1, &[], false, (old_id, 1)),
-        (new_id, 2, &[], true, (old_id, 1)),
-        (new_id, 2, &["--update-stacks"], true, (new_id, 2)),
+        (new_id, 2, &["--update-stacks=false"], true, (old_id, 1)),
+        (new_id, 2, &[], true, (new_id, 2)),
         (new_id, 2, &[], false, (new_id, 2)),
     ] {
         let dev = start_with(dir.path(), &state(id, grant), flags).await;
@@ -85,7 +85,7 @@ async fn a_gap_stays_until_the_cluster_has_what_was_missing() {
     let complete = state("AROAOLDOLDOLDOLDOLDOL", 1);
     let without_policy = complete.replace(r#""policy":"#, r#""other":"#);
     for (file, flags, has_gap) in
-        [(&without_policy, &[][..], true), (&complete, &[], true), (&complete, &["--update-stacks"], false)]
+        [(&without_policy, &[][..], true), (&complete, &["--update-stacks=false"], true), (&complete, &[], false)]
     {
         let dev = start_with(dir.path(), file, flags).await;
         let (_, report) = run(&dev, "failover check");

@@ -232,9 +232,8 @@ async fn reseeding_does_not_duplicate_a_moved_primary_key() {
     let decrypted = first_region.decrypt().key_id("alias/family").ciphertext_blob(blob);
     let decrypted = decrypted.send().await.unwrap();
     assert_eq!(decrypted.plaintext().unwrap().as_ref(), b"secret");
-    let warning = format!(
-        "line 3: alias/moved in {FIRST_REGION} points to key {other} instead of {AES_KEY_ID}, and was left unchanged"
-    );
+    let warning =
+        format!("line 3: alias/moved in {FIRST_REGION}\n    the alias points to key {other} instead of {AES_KEY_ID}");
     let output = dev.output();
     assert!(output.contains("1 created, 1 already existed") && output.contains(&warning), "{output}");
 }
@@ -286,10 +285,10 @@ async fn an_invalid_seed_file_starts_nothing() {
     assert!(!data.exists());
 }
 
-/// Catches an edit that is ignored silently or that `--update-stacks` applies, and an alias or replica that needs the
+/// Catches an edit of a list of keys that is ignored or not reported, and an alias or replica that needs the
 /// root user in its key's policy.
 #[tokio::test]
-async fn an_edited_key_is_only_reported() {
+async fn an_edited_key_is_updated() {
     let dir = tempfile::tempdir().unwrap();
     let [data, file] = ["data", "seed.yaml"].map(|name| dir.path().join(name).display().to_string());
     let mut outputs = Vec::new();
@@ -299,16 +298,17 @@ async fn an_edited_key_is_only_reported() {
         let key = format!("id: {MULTI_REGION_KEY_ID}, policy: '{policy}', tags: {{{tag}: x}}, aliases: [alias/a]");
         std::fs::write(&file, format!("keys: [{{{key}, replicas: [{SECOND_REGION}]}}]")).unwrap();
 
-        let dev = Dev::start(&["--nodes=1", "--data", &data, "--seed-file", &file, "--update-stacks"]).await;
+        let dev = Dev::start(&["--nodes=1", "--data", &data, "--seed-file", &file]).await;
         let kms = client(&dev.ready.endpoint, FIRST_REGION, ACCOUNT);
-        kms.encrypt().key_id("alias/a").plaintext(Blob::new("secret")).send().await.unwrap();
+        let encrypted = kms.encrypt().key_id("alias/a").plaintext(Blob::new("secret")).send().await;
+        assert_eq!(encrypted.is_ok(), action == "kms:Encrypt");
         outputs.push(dev.output());
         stop(dev).await;
     }
 
     assert!(!outputs[1].contains("differ"), "{}", outputs[1]);
     for expected in
-        ["in eu-west-1: the key policy differs", "tag a is no longer in the file", "tag b is only in the file"]
+        ["in eu-west-1\n    the key policy differs", "tag a is no longer in the seed file", "tag b is only in"]
     {
         assert!(outputs[2].contains(expected), "{expected}: {}", outputs[2]);
     }

@@ -81,7 +81,7 @@ fn a_stack_without_a_recorded_file_only_warns() {
     let first = services.start("data", "--seed-file src/x/template.yaml").unwrap();
 
     services.shell("rm data/stack-files.json").unwrap();
-    services.write("src/x/template.yaml", "Key", &["renamed"]);
+    services.write("src/x/template.yaml", "Key", &["orders", "added"]);
     for warns in [true, false] {
         let edited = services.start("data", "--seed-file src/x/template.yaml").unwrap();
         assert_eq!(edited.contains("takes over"), warns, "{edited}");
@@ -93,7 +93,8 @@ fn a_stack_without_a_recorded_file_only_warns() {
     assert!(both.contains("keep that stack's keys, use --seed-file template@us-east-1=src/x/"), "{both}");
 }
 
-/// Catches a second service that gets the key of the first, and a copied or edited template that does not get its own.
+/// Catches a second service that gets the key of the first, a copied template that does not get its own, and an edit that
+/// is applied on a guess.
 #[test]
 fn only_the_contents_reject_a_file() {
     let services = Services::new();
@@ -106,11 +107,17 @@ fn only_the_contents_reject_a_file() {
     let error = start("billing", &["billing"]).unwrap_err();
     assert!(error.contains("alias/billing instead of"), "{error}");
 
-    for (dir, aliases) in [("builds/41", ["orders", "old"]), ("builds/42", ["orders", "new"])] {
-        let moved = start(dir, &aliases).unwrap();
+    for (dir, aliases) in
+        [("builds/41", ["orders", "old"].as_slice()), ("builds/42", ["orders", "old", "new"].as_slice())]
+    {
+        let moved = start(dir, aliases).unwrap();
         assert_eq!(keys(&moved), keys(&first));
         assert!(moved.contains("takes over") && !moved.contains("billing"), "{moved}");
     }
+
+    let error = start("builds/43", &["orders"]).unwrap_err();
+    assert!(error.contains("would change") && error.contains("--seed-file template@us-east-1="), "{error}");
+    services.start("data", "--seed-file template=builds/43/template.yaml").unwrap();
 }
 
 /// Catches an edit that passes for another service because the project has moved together with its data.
@@ -148,6 +155,6 @@ fn a_state_machines_role_suggests_no_other_service() {
             "Transform: AWS::Serverless-2016-10-31\nResources: {{Key: {{Type: AWS::KMS::Key}}, {kind}: {{Type: AWS::Serverless::{kind}}}}}"
         );
         fs::write(services.0.path().join(dir).join("template.yaml"), text).unwrap();
-        services.start("data", &format!("--seed-file {dir}/template.yaml")).unwrap();
+        services.start("data", &format!("--seed-file {dir}/template.yaml --update-stacks=false")).unwrap();
     }
 }

@@ -108,10 +108,10 @@ fn an_update_spares_an_absent_stack() {
     }
 }
 
-/// Catches an edit that is not reported, that applies without the flag or not with it, and an update that loses key
-/// material or what the API has added.
+/// Catches an edit that is not reported, that applies despite `--update-stacks=false` or not by default, and an update
+/// that loses key material or what the API has added.
 #[tokio::test]
-async fn every_edit_is_reported_and_applied_on_request() {
+async fn every_edit_is_reported_and_applied() {
     let dir = tempfile::tempdir().unwrap();
     let dev = start(dir.path(), 0, &[]).await;
     let [key, old, kept] =
@@ -122,11 +122,11 @@ async fn every_edit_is_reported_and_applied_on_request() {
     kms(&dev, "TagResource", json!({ "KeyId": key["KeyId"], "Tags": [own_tag] })).await;
     stop(dev).await;
 
-    for flags in [&[][..], &["--update-stacks"]] {
+    for flags in [&["--update-stacks=false"][..], &[]] {
         let dev = start(dir.path(), 1, flags).await;
         let output = dev.output();
         for expected in [
-            "--update-stacks",
+            if flags.is_empty() { "resolved these differences" } else { "start with --update-stacks" },
             "description differs",
             "rotation differs",
             "key policy differs",
@@ -143,7 +143,7 @@ async fn every_edit_is_reported_and_applied_on_request() {
             assert!(output.contains(expected), "{expected}: {output}");
         }
         for line in ["policy explain App Encrypt Key --check", "identity show OldRole"] {
-            assert_eq!(run(&dev, line).0, flags.is_empty(), "{line}");
+            assert_eq!(run(&dev, line).0, !flags.is_empty(), "{line}");
         }
         stop(dev).await;
     }
@@ -156,9 +156,61 @@ async fn every_edit_is_reported_and_applied_on_request() {
     }
     stop(dev).await;
 
-    let dev = start(dir.path(), 0, &["--update-stacks"]).await;
+    let dev = start(dir.path(), 0, &[]).await;
     assert_eq!(kms(&dev, "Decrypt", decrypt).await["Plaintext"], "eA==");
     assert!(run(&dev, "identity show OldRole").0);
+}
+
+/// Catches an unrelated edit that enables a key, restores its policy or brings back a role, and an `--update-stacks` that
+/// does not.
+#[tokio::test]
+async fn an_edit_undoes_no_revocation() {
+    let dir = tempfile::tempdir().unwrap();
+    let template = |description: &str| {
+        let key = format!("  Key: {{Type: AWS::KMS::Key, Properties: {{Description: {description}}}}}\n");
+        format!("{}      Description: {description}\n{key}", ROLE.split_once("Outputs").unwrap().0)
+    };
+    let dev = start_with(dir.path(), &template("one"), &[]).await;
+    let id = dev.ready.stacks[0]["resources"]["Key"]["id"].clone();
+    let statement =
+        json!({ "Sid": "Revoked", "Effect": "Allow", "Principal": "*", "Action": "kms:*", "Resource": "*" });
+    kms(&dev, "PutKeyPolicy", json!({ "KeyId": id, "Policy": json!({ "Statement": statement }).to_string() })).await;
+    kms(&dev, "DisableKey", json!({ "KeyId": id })).await;
+    assert!(run(&dev, "identity delete Worker").0);
+    stop(dev).await;
+
+    for (flags, is_undone) in [(&[][..], false), (&[], false), (&["--update-stacks"], true)] {
+        let dev = start_with(dir.path(), &template("two"), flags).await;
+        let key = kms(&dev, "DescribeKey", json!({ "KeyId": id })).await["KeyMetadata"].clone();
+        assert_eq!((&key["Description"], &key["Enabled"]), (&json!("two"), &json!(is_undone)));
+        assert_eq!(kms(&dev, "GetKeyPolicy", json!({ "KeyId": id })).await.to_string().contains("Revoked"), !is_undone);
+        assert_eq!(run(&dev, "identity show Worker").0, is_undone);
+        assert_eq!(dev.output().contains("start with --update-stacks"), !is_undone, "{}", dev.output());
+        stop(dev).await;
+    }
+}
+
+/// Catches a key that stays usable after it has left its list, that cannot be put back, or that is disabled because its
+/// list is empty or not given.
+#[tokio::test]
+async fn a_key_that_leaves_its_list_is_disabled() {
+    const ID: &str = "bc436485-5092-42b8-92a3-0aa8b93536dc";
+    let dir = tempfile::tempdir().unwrap();
+    let with_key = format!("keys: [{{id: {ID}, aliases: [alias/a]}}]");
+    for (file, text, is_usable) in [
+        ("a.yaml", &*with_key, true),
+        ("b.yaml", "keys: []", true),
+        ("a.yaml", "", true),
+        ("a.yaml", "keys: []", false),
+        ("a.yaml", &with_key, true),
+    ] {
+        let [data, file] = ["data", file].map(|name| dir.path().join(name).display().to_string());
+        std::fs::write(&file, text).unwrap();
+        let dev = Dev::start(&["--nodes=1", "--regions=us-east-1", "--data", &data, "--seed-file", &file]).await;
+        assert_eq!(kms(&dev, "DescribeKey", json!({ "KeyId": ID })).await["KeyMetadata"]["Enabled"], is_usable);
+        assert_eq!(kms(&dev, "DescribeKey", json!({ "KeyId": "alias/a" })).await["KeyMetadata"].is_object(), is_usable);
+        stop(dev).await;
+    }
 }
 
 /// Catches a stack that loses its role through a new path, and a ready file with an ARN or ID that does not exist.
@@ -168,8 +220,9 @@ async fn a_stack_follows_its_role() {
     let dev = start_with(dir.path(), ROLE, &[]).await;
     assert!(run(&dev, "identity delete Worker").0);
     stop(dev).await;
+    let no_update = &["--update-stacks=false"][..];
     for (path, flags, actual) in
-        [("/a/", update, "/a/"), ("/b/", &[], "/a/"), ("/b/", update, "/b/"), ("/c/", &[], "/b/")]
+        [("/a/", update, "/a/"), ("/b/", no_update, "/a/"), ("/b/", &[], "/b/"), ("/c/", no_update, "/b/")]
     {
         let dev = start_with(dir.path(), &ROLE.replace("/old/", path), flags).await;
         let (stack, (_, shown)) = (&dev.ready.stacks[0], run(&dev, "identity show Worker"));
@@ -262,8 +315,8 @@ async fn logical_ids_name_roles_and_keys() {
     assert_eq!(kms(&dev, "DescribeKey", json!({ "KeyId": "Key" })).await["__type"], "NotFoundException");
 }
 
-/// Catches an update that stops between a role and a key, and leaves a use that neither version allows. In the first
-/// version only the key allows it, and in the second only the role.
+/// Catches an update that stops between a role and a key, and leaves a use that neither version allows, or that
+/// the next start does not finish. In the first version only the key allows the use, and in the second only the role.
 #[tokio::test]
 async fn a_failed_update_allows_no_more_than_either_version() {
     let template = |role_action: &str, key_statement: &str| {
@@ -290,13 +343,13 @@ async fn a_failed_update_allows_no_more_than_either_version() {
     // Only the running cluster rejects this condition, after it has changed the role.
     let rejected = "Action: 'kms:DescribeKey', Condition: {StringEquals: {'aws:ResourceTag/a': b}}";
     std::fs::write(dir.path().join("app.yaml"), template("kms:Encrypt", rejected)).unwrap();
-    let line = "dev --port=0 --nodes=1 --data=data --seed-file=app.yaml --update-stacks -- true";
+    let line = "dev --port=0 --nodes=1 --data=data --seed-file=app.yaml -- true";
     let output = Command::new(keyrum()).args(line.split(' ')).current_dir(&dir).output().unwrap();
     let text = keyrum_tests::combined_output(&output);
     assert!(!output.status.success() && text.contains("stay disabled"), "{text}");
 
     let corrected = template("kms:Encrypt", "Action: 'kms:DescribeKey'");
-    for (flags, expected) in [(&[][..], "Disabled"), (&["--update-stacks"], "Enabled")] {
+    for (flags, expected) in [(&["--update-stacks=false"][..], "Disabled"), (&[], "Enabled")] {
         let dev = start_with(dir.path(), &corrected, flags).await;
         assert_eq!(key_state(&dev).await, expected, "{}", dev.output());
         stop(dev).await;

@@ -39,8 +39,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         Identity::Apply { file, cluster } => {
             let identities_file = IdentitiesFile::read(&file)?;
             let home = home_region(&cluster).await?;
-            let replace_existing = true;
-            return print_change(&identities_file.apply(&home, replace_existing).await?).await;
+            return print_change(&identities_file.apply(&home).await?).await;
         }
         Identity::CreateSession(args) => return create_session(args).await,
         Identity::Delete { name, cluster } => (cluster, IdentityAction::Delete { name }),

@@ -23,7 +23,7 @@ use keyrum_node::assembly::{NodeError, RunningNode, Storage};
 use keyrum_node::data::{DataDir, NodeRecord};
 use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::topology::{Address, Topology};
-use keyrum_operator::identities::declare_initial_identities;
+use keyrum_operator::identities;
 use keyrum_operator::{exposure, unlock};
 use keyrum_peers::NodeName;
 use keyrum_runtime::{Tasks, World};
@@ -162,7 +162,7 @@ impl NodeSetup {
         async move {
             let file = self.topology.identities.clone().filter(|_| declares_identities);
             if let Some((admin_client, file)) = admin_client.zip(file) {
-                declare_initial_identities(self.name.region.clone(), admin_client, file).await;
+                identities::declare_identities(self.name.clone(), admin_client, file).await;
             }
             std::future::pending().await
         }

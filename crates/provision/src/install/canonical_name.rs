@@ -11,6 +11,10 @@ use keyrum_state::Identity;
 pub(super) struct CanonicalName(String);
 
 impl CanonicalName {
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+
     pub(super) fn of_arn(arn: &str) -> Self {
         let iam_resource = arn.split_once(":iam::").and_then(|(_, rest)| rest.split_once('/'));
         let Some((account_and_kind, path_and_name)) = iam_resource else {

@@ -1,10 +1,11 @@
 //! Collects the ways in which a cluster differs from its seed files, and renders the *notice* that lists them.
 //!
-//! A *change* is a difference that an update resolves, such as "the tag team differs from the template". A *remark* is
-//! one that it leaves, such as "the tag owner was added outside the template".
+//! A difference such as "the tag team differs from the template" is *resolved* if this start applies its property, and
+//! otherwise *left* to `--update-stacks`. A *remark* is one that no update resolves, such as "the tag owner was added outside the template".
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_service::baseline::{Edits, UpdateScope};
 use keyrum_state::StackResource;
 
 use super::provenance::PartKind;
@@ -16,35 +17,54 @@ const CREATED_LINES_MAX: usize = 20;
 pub(super) struct Differences {
     /// The word for the resource's file, such as "template".
     pub(super) noun: &'static str,
-    /// Those that an update applies.
-    pub(super) changes: Vec<String>,
-    /// Those that an update leaves.
+    pub(super) edits: Edits,
+    /// Each resolved difference, after its property.
+    pub(super) resolved: Vec<(String, String)>,
+    pub(super) left: Vec<String>,
     pub(super) remarks: Vec<String>,
 }
 
 impl Differences {
-    pub(super) fn new(noun: &'static str) -> Self {
-        Self { noun, changes: Vec::new(), remarks: Vec::new() }
+    pub(super) fn new(noun: &'static str, edits: Edits) -> Self {
+        Self { noun, edits, resolved: Vec::new(), left: Vec::new(), remarks: Vec::new() }
     }
 
-    /// If a property's `current` value is not the template's, notes a change, and overwrites `current` with `wanted`.
+    /// Notes a difference in a property, and returns whether this start resolves it.
+    pub(super) fn note(&mut self, property: &str, text: String) -> bool {
+        let is_resolved = self.edits.applies(property);
+        if is_resolved {
+            self.resolved.push((property.to_owned(), text));
+        } else {
+            self.left.push(text);
+        }
+        is_resolved
+    }
+
+    /// Notes that a property differs, and returns whether this start changes it.
+    pub(super) fn differs(&mut self, property: &str) -> bool {
+        self.note(property, format!("the {property} differs from the {}", self.noun))
+    }
+
+    /// Notes if a property's `current` value is not the `wanted` one, and overwrites it if this start changes it.
     pub(super) fn note_and_overwrite<T: PartialEq + Clone>(&mut self, property: &str, current: &mut T, wanted: &T) {
-        if current != wanted {
-            self.differs(property);
+        if current != wanted && self.differs(property) {
             current.clone_from(wanted);
         }
     }
 
-    /// Notes that a property must be changed.
-    pub(super) fn differs(&mut self, property: &str) {
-        self.changes.push(format!("the {property} differs from the {}", self.noun));
+    /// Returns whether a file has set a part. `template_parts` names those that the record of stacks knows.
+    pub(super) fn is_from_file(&self, part: &str, template_parts: &BTreeSet<String>) -> bool {
+        template_parts.contains(part) || self.edits.contains(part)
     }
 
-    /// Returns the template's tags or policies, together with the current ones that no template has set, and notes each
-    /// difference. `template_parts` names those that a template has set, now or earlier, as in `tag team`.
-    ///
-    /// For example, a template once set the tag `old` and now sets `team`, and a user has added `owner`. The result has
-    /// `team` and `owner`.
+    /// Turns all differences into remarks, because no update may change the resource.
+    pub(super) fn leave_all(&mut self) {
+        self.remarks.extend(self.resolved.drain(..).map(|(_, text)| text));
+        self.remarks.append(&mut self.left);
+    }
+
+    /// Returns the tags, policies or grants that a resource has after this start, and notes each difference.
+    /// `template_parts` names those that a template has set, now or earlier, as in `tag team`. No others are removed.
     pub(super) fn merge<V: PartialEq + Clone>(
         &mut self,
         kind: PartKind,
@@ -53,20 +73,26 @@ impl Differences {
         template_parts: &BTreeSet<String>,
     ) -> BTreeMap<String, V> {
         let noun = self.noun;
-        let mut merged = wanted.clone();
+        let mut merged = current.clone();
         for name in BTreeSet::from_iter(current.keys().chain(wanted.keys())) {
             let part = kind.part(name);
-            match (current.get(name), wanted.get(name)) {
-                (current, wanted) if current == wanted => {}
-                (Some(_), Some(_)) => self.differs(&part),
-                (None, _) => self.changes.push(format!("the {part} is only in the {noun}")),
-                (Some(_), None) if template_parts.contains(&part) => {
-                    self.changes.push(format!("the {part} is no longer in the {noun}"))
+            let text = match (current.get(name), wanted.get(name)) {
+                (current, wanted) if current == wanted => continue,
+                (Some(_), Some(_)) => format!("the {part} differs from the {noun}"),
+                (None, _) => format!("the {part} is only in the {noun}"),
+                (Some(_), None) if self.is_from_file(&part, template_parts) => {
+                    format!("the {part} is no longer in the {noun}")
                 }
-                (Some(value), None) => {
+                (Some(_), None) => {
                     self.remarks.push(format!("the {part} was added outside the {noun}"));
-                    merged.insert(name.clone(), value.clone());
+                    continue;
                 }
+            };
+            if self.note(&part, text) {
+                match wanted.get(name) {
+                    Some(value) => merged.insert(name.clone(), value.clone()),
+                    None => merged.remove(name),
+                };
             }
         }
         merged
@@ -87,30 +113,32 @@ pub(super) fn label(resource: &StackResource) -> String {
 pub(super) struct Notice {
     /// The resources that were added to a cluster which already had stacks.
     pub(super) created: Vec<String>,
-    pub(super) changes: BTreeMap<String, BTreeSet<String>>,
+    pub(super) resolved: BTreeMap<String, BTreeSet<String>>,
+    pub(super) left: BTreeMap<String, BTreeSet<String>>,
     pub(super) remarks: BTreeMap<String, BTreeSet<String>>,
-    /// The differences of the keys that belong to no stack, each with its place in its file.
-    pub(super) of_key_lists: Vec<String>,
 }
 
 impl Notice {
     pub(super) fn add(&mut self, label: &str, differences: Differences) {
-        for (section, lines) in [(&mut self.changes, differences.changes), (&mut self.remarks, differences.remarks)] {
+        let resolved = Vec::from_iter(differences.resolved.into_iter().map(|(_, text)| text));
+        for (section, lines) in [
+            (&mut self.resolved, resolved),
+            (&mut self.left, differences.left),
+            (&mut self.remarks, differences.remarks),
+        ] {
             if !lines.is_empty() {
                 section.entry(label.to_owned()).or_default().extend(lines);
             }
         }
     }
 
-    /// Returns the text for the user. `is_applied` is whether an update has made the changes, and `noun` is the word
-    /// for the stacks' files.
-    pub(super) fn render(&self, is_applied: bool, noun: &str) -> String {
+    pub(super) fn add_remark(&mut self, label: &str, remark: String) {
+        self.remarks.entry(label.to_owned()).or_default().insert(remark);
+    }
+
+    /// Returns the text for the user. `noun` is the word for the files.
+    pub(super) fn render(&self, scope: UpdateScope, noun: &str) -> String {
         let mut text = String::new();
-        if !self.of_key_lists.is_empty() {
-            text += "keyrum: warning: these keys differ from their seed file, which never changes an existing key; to \
-                     apply an edit, use another data directory:\n";
-            text.extend(self.of_key_lists.iter().map(|line| format!("  {line}\n")));
-        }
         for label in self.created.iter().take(CREATED_LINES_MAX) {
             text += &format!("keyrum: created {label}, which the cluster lacked\n");
         }
@@ -118,16 +146,18 @@ impl Notice {
             text += &format!("keyrum: created {} more\n", self.created.len() - CREATED_LINES_MAX);
         }
 
-        let changes_heading = if is_applied {
-            "--update-stacks has resolved these differences".to_owned()
-        } else {
-            format!(
-                "warning: these resources differ from the {noun}s, and were left unchanged; to update them, start with \
-                 --update-stacks"
-            )
+        let resolved_heading = match scope {
+            UpdateScope::Everything => "--update-stacks has resolved these differences".to_owned(),
+            _ => format!("resolved these differences, because the {noun}s have changed"),
         };
-        let remarks_heading = "warning: a stack update does not change these differences";
-        for (heading, section) in [(changes_heading.as_str(), &self.changes), (remarks_heading, &self.remarks)] {
+        let left_heading = format!(
+            "warning: these resources differ from the {noun}s, and were left unchanged; to update them, start with \
+             --update-stacks"
+        );
+        let remarks_heading = "warning: no update changes these differences".to_owned();
+        for (heading, section) in
+            [(resolved_heading, &self.resolved), (left_heading, &self.left), (remarks_heading, &self.remarks)]
+        {
             if !section.is_empty() {
                 text += &format!("keyrum: {heading}:\n");
             }

@@ -29,7 +29,7 @@ pub(super) async fn execute(plan: Plan<'_>, regions: &Regions<'_>, all_files: &P
     let Plan { identity_entries, keys, suspension, removals, is_update, leaves_differences, .. } = plan;
 
     let hint = if !suspension.suspended.is_empty() {
-        " (the keys that this update changes stay disabled until --update-stacks succeeds)"
+        " (the keys that this update changes stay disabled until a start completes it)"
     } else if leaves_differences {
         // An outdated resource may be the cause, such as a deleted principal in a new key's policy.
         " (other resources differ from their files, which --update-stacks resolves)"

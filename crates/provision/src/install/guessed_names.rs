@@ -11,18 +11,19 @@
 //! `builds/42/template.yaml` with the same alias takes over the key. A `billing/template.yaml` that has `Key` with
 //! `alias/billing` instead is rejected.
 //!
-//! A warning suffices because a takeover removes nothing. With `--update-stacks` it could, so a takeover is then also
-//! rejected if it would remove a resource. The user must name the stack to allow that.
+//! A warning suffices only while a takeover changes nothing that exists. It is therefore also rejected if it would apply
+//! an edit or, with `--update-stacks`, remove a resource. The user must name the stack to allow that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_service::baseline::{Baseline, UpdateScope};
 use keyrum_state::{StackResource, Stacks};
 use keyrum_types::{KeyId, key_arn};
 
 use super::canonical_name::CanonicalName;
 use super::regions::Regions;
 use crate::catalog::{Catalog, KEY, LoadedResource, LoadedStack, REPLICA_KEY};
-use crate::stack_names::{EarlierFile, Guess};
+use crate::stack_names::{EarlierFile, Guess, is_recordable};
 
 /// Returns whether a key exists that `stacks` would define if their top-level stack had the name `root_name`.
 fn has_keys_as(root_name: &str, stacks: &[&LoadedStack], regions: &Regions<'_>) -> bool {
@@ -126,13 +127,13 @@ fn warn_of_new_keys(guess: &Guess, stacks: &[&LoadedStack], regions: &Regions<'_
 /// Returns the warning about a guess, if it needs one, or fails if the guess seems wrong.
 ///
 /// `regions` has the cluster's state, `catalog` the stacks that are being loaded, and `earlier` the resources that
-/// stacks had when Keyrum last ran. `update` is whether `--update-stacks` is set.
+/// stacks had when Keyrum last ran.
 pub(super) fn check(
     guess: &Guess,
     regions: &Regions<'_>,
     catalog: &Catalog,
     earlier: &Stacks,
-    update: bool,
+    baseline: &Baseline,
 ) -> Result<Option<String>, String> {
     let name = &guess.target.name;
     let (account, region) = guess.target.place();
@@ -169,10 +170,26 @@ pub(super) fn check(
              same stack, {same_stack}"
         ));
     }
-    if update && let Some(removed) = find_removed(&earlier, &stacks) {
+    if baseline.scope() == UpdateScope::Everything
+        && let Some(removed) = find_removed(&earlier, &stacks)
+    {
         return Err(format!(
             "{situation}, and an update from {path} would remove {}; to update that stack, use {same_stack}, or {advice}",
             removed.arn
+        ));
+    }
+
+    // A file that has moved together with the data directory is certain enough.
+    let is_same_file = matches!(guess.earlier_file, EarlierFile::Same(_)) && is_recordable(&guess.file);
+    let is_edited =
+        |resource: &&&StackResource| baseline.edits(CanonicalName::of_arn(&resource.arn).as_str()).has_any();
+    if baseline.scope() == UpdateScope::Edits
+        && !is_same_file
+        && let Some(edited) = earlier.iter().find(is_edited)
+    {
+        return Err(format!(
+            "{situation}, and {path} would change {}; to update that stack, use {same_stack}, or {advice}",
+            edited.arn
         ));
     }
 

@@ -10,6 +10,7 @@ use keyrum_types::UnixMillis;
 
 use super::canonical_name::{has_generated_id, id_of};
 use super::difference::Differences;
+use super::edits::{BOUNDARY, DESCRIPTION, NAME, PATH, POLICY_DOCUMENT, ReplacedIds, SESSION_DURATION, TRUST_POLICY};
 use super::provenance::PartKind;
 use crate::position::Position;
 
@@ -103,60 +104,71 @@ pub(super) fn is_replaced(existing: &Identity, wanted: &Identity) -> bool {
         && existing.unique_id().is_some_and(|id| Some(id) != wanted.unique_id() && !is_successor(id))
 }
 
-/// Returns `existing` with the properties of `wanted`, which comes from [`prepare`], and the differences between them.
+/// Notes how `existing` differs from `wanted`, which comes from [`prepare`], and returns it with this start's changes.
 /// `template_parts` names the parts that a template has set on this identity, now or earlier.
 pub(super) fn update(
     state: &State,
     existing: &Identity,
     wanted: &Identity,
     template_parts: &BTreeSet<String>,
-    noun: &'static str,
-) -> (Identity, Differences) {
+    replaced_ids: &ReplacedIds,
+    differences: &mut Differences,
+) -> Identity {
     let mut updated = existing.clone();
-    let mut differences = Differences::new(noun);
+    let noun = differences.noun;
     // A permissions boundary is either a document (`boundary`) or a managed policy (`boundary_arn`). A template can
     // only set the latter, so `boundary` is cleared here, and `update_settings` compares the ARN.
     match (&mut updated, wanted) {
         (Identity::Role(role), Identity::Role(wanted)) => {
-            differences.note_and_overwrite("name", &mut role.name, &wanted.name);
-            differences.note_and_overwrite("path", &mut role.path, &wanted.path);
+            differences.note_and_overwrite(NAME, &mut role.name, &wanted.name);
+            differences.note_and_overwrite(PATH, &mut role.path, &wanted.path);
             differences.note_and_overwrite(
-                "maximum session duration",
+                SESSION_DURATION,
                 &mut role.session_seconds_max,
                 &wanted.session_seconds_max,
             );
-            update_trust_policy(&mut differences, state, &mut role.trust, &wanted.trust);
+            update_trust_policy(differences, state, replaced_ids, &mut role.trust, &wanted.trust);
             role.tags = differences.merge(PartKind::Tag, &role.tags, &wanted.tags, template_parts);
             role.policies = differences.merge(PartKind::InlinePolicy, &role.policies, &wanted.policies, template_parts);
-            differences.note_and_overwrite("permissions boundary", &mut role.boundary, &None);
-            update_settings(&mut differences, &mut role.iam, &wanted.iam, template_parts);
+            differences.note_and_overwrite(BOUNDARY, &mut role.boundary, &None);
+            update_settings(differences, &mut role.iam, &wanted.iam, template_parts);
         }
         (Identity::User(user), Identity::User(wanted)) => {
-            differences.note_and_overwrite("name", &mut user.name, &wanted.name);
-            differences.note_and_overwrite("path", &mut user.path, &wanted.path);
+            differences.note_and_overwrite(NAME, &mut user.name, &wanted.name);
+            differences.note_and_overwrite(PATH, &mut user.path, &wanted.path);
             user.tags = differences.merge(PartKind::Tag, &user.tags, &wanted.tags, template_parts);
             user.policies = differences.merge(PartKind::InlinePolicy, &user.policies, &wanted.policies, template_parts);
-            differences.note_and_overwrite("permissions boundary", &mut user.boundary, &None);
-            update_settings(&mut differences, &mut user.iam, &wanted.iam, template_parts);
+            differences.note_and_overwrite(BOUNDARY, &mut user.boundary, &None);
+            update_settings(differences, &mut user.iam, &wanted.iam, template_parts);
             for group in state.groups_of(&user.iam) {
                 let remark = format!("the user was added to the group {} outside the {noun}", group.name);
                 differences.remarks.push(remark);
             }
         }
-        (Identity::Policy(policy), Identity::Policy(wanted)) => update_policy(&mut differences, policy, wanted),
+        (Identity::Policy(policy), Identity::Policy(wanted)) => update_policy(differences, policy, wanted),
         // The caller found `existing` by the name of `wanted`, which includes the kind, so no other pair occurs.
         _ => {}
     }
-    (updated, differences)
+    updated
 }
 
 /// Replaces a role's `stored` trust policy, unless it differs from `wanted` only in which principals are bound.
-fn update_trust_policy(differences: &mut Differences, state: &State, stored: &mut StoredPolicy, wanted: &StoredPolicy) {
+fn update_trust_policy(
+    differences: &mut Differences,
+    state: &State,
+    replaced_ids: &ReplacedIds,
+    stored: &mut StoredPolicy,
+    wanted: &StoredPolicy,
+) {
     // `stored` still has the ARN of any principal that did not exist when it was written. If that principal exists now,
     // `wanted` has its unique ID instead. Bind `stored` again, so that this does not count as an edit of the template.
     let is_equivalent = state.bind_policy(stored.text()) == wanted.text();
+    // The policy follows a principal that the files have replaced, unless the API has changed it too.
+    if replaced_ids.rebind(stored.text()).is_some_and(|rebound| state.bind_policy(&rebound) == wanted.text()) {
+        differences.edits.add(TRUST_POLICY);
+    }
     if !is_equivalent {
-        differences.note_and_overwrite("trust policy", stored, wanted);
+        differences.note_and_overwrite(TRUST_POLICY, stored, wanted);
     }
 }
 
@@ -167,8 +179,8 @@ fn update_settings(
     wanted: &IamSettings,
     template_parts: &BTreeSet<String>,
 ) {
-    differences.note_and_overwrite("description", &mut iam.description, &wanted.description);
-    differences.note_and_overwrite("permissions boundary", &mut iam.boundary_arn, &wanted.boundary_arn);
+    differences.note_and_overwrite(DESCRIPTION, &mut iam.description, &wanted.description);
+    differences.note_and_overwrite(BOUNDARY, &mut iam.boundary_arn, &wanted.boundary_arn);
 
     // `merge` compares mappings, so each ARN gets an empty value.
     let attached = |iam: &IamSettings| BTreeMap::from_iter(iam.attached.iter().map(|arn| (arn.clone(), ())));
@@ -179,13 +191,13 @@ fn update_settings(
 /// Updates a managed policy. As in CloudFormation, a new document becomes the default version, and displaces the oldest
 /// if there are too many.
 fn update_policy(differences: &mut Differences, policy: &mut ManagedPolicy, wanted: &ManagedPolicy) {
-    differences.note_and_overwrite("name", &mut policy.name, &wanted.name);
-    differences.note_and_overwrite("path", &mut policy.path, &wanted.path);
-    differences.note_and_overwrite("description", &mut policy.description, &wanted.description);
+    differences.note_and_overwrite(NAME, &mut policy.name, &wanted.name);
+    differences.note_and_overwrite(PATH, &mut policy.path, &wanted.path);
+    differences.note_and_overwrite(DESCRIPTION, &mut policy.description, &wanted.description);
 
     let version = &wanted.versions[&wanted.default_version];
-    if policy.versions.get(&policy.default_version).is_none_or(|current| current.document != version.document) {
-        differences.differs("policy document");
+    let differs = policy.versions.get(&policy.default_version).is_none_or(|it| it.document != version.document);
+    if differs && differences.differs(POLICY_DOCUMENT) {
         // `versions` is ordered by version number, and `last_version` is the highest number ever assigned.
         policy.last_version += 1;
         policy.default_version = policy.last_version;

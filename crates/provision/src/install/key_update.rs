@@ -1,18 +1,20 @@
 //! Compares a stored key and its aliases with their description, and returns the settings that make them match.
 //!
 //! For example, if a template adds the tag `team` to a key, the [`KeyUpdate`] has the difference "the tag team is only
-//! in the template", and settings with that tag. `plan` reports the differences, and applies the settings to a new key
-//! or with `--update-stacks`. They take effect in one log entry, and never delete a key or its material.
+//! in the template", and settings with that tag. `plan` reports the differences, and applies the settings.
+//! They take effect in one log entry, and never delete a key or its material.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{default_policy, normalize_policy};
+use keyrum_service::baseline::{DEFINITION, Edits, UpdateScope};
 use keyrum_service::{CUSTOM_MATERIAL_TAG, KeySeed};
 use keyrum_state::command::{SeedKeySettings, SeededGrant};
 use keyrum_state::{Key, KeyRef, State};
 use keyrum_types::{AliasName, KeyState, MultiRegionRole, Origin, hex};
 
 use super::difference::Differences;
+use super::edits::{DESCRIPTION, KEY_POLICY, KEY_STATE, ROTATION, ReplacedIds, SUSPENSION};
 use super::identity_update::ChangedIds;
 use super::provenance::PartKind;
 use crate::description::{KeySource, LOCKED_POLICY_ID, WantedKey, WantedState};
@@ -27,6 +29,8 @@ pub(super) struct Comparison<'a> {
     /// The identities as they will be when the settings are applied, seen from the key's Region.
     pub(super) identities: &'a State,
     pub(super) ids: &'a ChangedIds,
+    pub(super) replaced_ids: &'a ReplacedIds,
+    pub(super) edits: Edits,
 }
 
 /// The differences of a key, and the changes that resolve them.
@@ -34,7 +38,7 @@ pub(super) struct KeyUpdate {
     pub(super) differences: Differences,
     /// Whether CancelKeyDeletion must precede the settings.
     pub(super) cancels_deletion: bool,
-    /// The settings that differ, without the aliases.
+    /// The settings that this start changes, without the aliases.
     pub(super) settings: SeedKeySettings,
 }
 
@@ -52,7 +56,9 @@ impl Comparison<'_> {
     /// Returns an update that changes nothing.
     pub(super) fn unchanged(&self, noun: &'static str) -> KeyUpdate {
         let settings = SeedKeySettings::unchanged(self.wanted_key.key, self.wanted_key.source == KeySource::Deployed);
-        KeyUpdate { differences: Differences::new(noun), cancels_deletion: false, settings }
+        // An unfinished key gets all of its settings at any start.
+        let edits = if self.is_unfinished() { Edits::unknown(UpdateScope::Everything) } else { self.edits.clone() };
+        KeyUpdate { differences: Differences::new(noun, edits), cancels_deletion: false, settings }
     }
 
     /// Compares everything but the aliases. `stack_parts` names the tags and grants that a stack has set, now or
@@ -61,8 +67,7 @@ impl Comparison<'_> {
         let mut update = self.unchanged(noun);
         let wanted = self.seed.settings_in(&self.wanted_key.region);
 
-        if *self.existing.description != *wanted.description {
-            update.differences.differs("description");
+        if *self.existing.description != *wanted.description && update.differences.differs(DESCRIPTION) {
             update.settings.description = Some(wanted.description.clone());
         }
 
@@ -73,11 +78,8 @@ impl Comparison<'_> {
 
         self.compare_policy(&mut update);
         self.compare_rotation(&mut update);
-        // A list of keys can express neither a state nor grants.
-        if self.wanted_key.source != KeySource::KeyList {
-            self.compare_state(&mut update);
-            self.compare_grants(&mut update, stack_parts);
-        }
+        self.compare_state(&mut update);
+        self.compare_grants(&mut update, stack_parts);
         update
     }
 
@@ -93,8 +95,16 @@ impl Comparison<'_> {
         let default = default_policy(region, key.account);
         let wanted = self.ids.apply(policy.as_deref().unwrap_or(&default));
         let normalize = |text: &str| normalize_policy(&self.identities.bind_policy(text), region.partition());
-        if self.is_unfinished() || normalize(stored.unwrap_or(&default)) != normalize(&wanted) {
-            update.differences.differs("key policy");
+        let (stored, normalized) = (stored.unwrap_or(&default), normalize(&wanted));
+        if !self.is_unfinished() && normalize(stored) == normalized {
+            return;
+        }
+
+        // A policy follows a role that the files have replaced, unless the API has changed it too.
+        if self.replaced_ids.rebind(stored).is_some_and(|rebound| normalize(&rebound) == normalized) {
+            update.differences.edits.add(KEY_POLICY);
+        }
+        if update.differences.differs(KEY_POLICY) {
             update.settings.policy = Some(wanted);
         }
     }
@@ -104,8 +114,8 @@ impl Comparison<'_> {
         let current = self.state.rotation(self.wanted_key.key).and_then(|rotation| rotation.automatic);
         let period = self.seed.rotation.map(|rotation| rotation.period);
         let is_replica = self.existing.multi_region == Some(MultiRegionRole::Replica);
-        if !is_replica && !self.seed.is_assumed && current.map(|rotation| rotation.period) != period {
-            update.differences.differs("automatic rotation");
+        let differs = !is_replica && !self.seed.is_assumed && current.map(|rotation| rotation.period) != period;
+        if differs && update.differences.differs(ROTATION) {
             update.settings.rotation = Some(period);
         }
     }
@@ -116,12 +126,32 @@ impl Comparison<'_> {
         // An update deletes nothing, so it only disables a key that AWS is about to delete, or that has lost its material.
         let should_be_enabled = wanted == WantedState::Enabled;
 
+        // The key was disabled when it was removed from its file.
+        let is_put_back = self.edits.has(DEFINITION);
+        if is_put_back {
+            update.differences.edits.add(KEY_STATE);
+        }
+        let stays_disabled = !should_be_enabled && update.differences.edits.applies(KEY_STATE);
+        if self.existing.state == KeyState::Disabled && self.edits.has(SUSPENSION) && !stays_disabled {
+            update.differences.note(SUSPENSION, "an interrupted update has disabled the key".to_owned());
+            update.settings.is_enabled = Some(true);
+            return;
+        }
+        // A list of keys cannot express a state.
+        if self.wanted_key.source == KeySource::KeyList && !is_put_back {
+            return;
+        }
+
         match self.existing.state {
             KeyState::PendingDeletion | KeyState::PendingReplicaDeletion if wanted == WantedState::PendingDeletion => {}
             KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => {
-                update.differences.changes.push(format!("the key is pending deletion, although the {noun} has it"));
-                update.cancels_deletion = true;
-                update.settings.is_enabled = Some(should_be_enabled);
+                if update
+                    .differences
+                    .note(KEY_STATE, format!("the key is pending deletion, although the {noun} has it"))
+                {
+                    update.cancels_deletion = true;
+                    update.settings.is_enabled = Some(should_be_enabled);
+                }
             }
             // An unfinished replica is about to get its material.
             KeyState::PendingImport if self.is_unfinished() => update.settings.is_enabled = Some(should_be_enabled),
@@ -133,8 +163,8 @@ impl Comparison<'_> {
             }
             KeyState::PendingImport => {}
             state if (state != KeyState::Disabled) != should_be_enabled => {
-                update.differences.differs(&format!("key state ({state})"));
-                update.settings.is_enabled = Some(should_be_enabled);
+                let text = format!("the key state ({state}) differs from the {noun}");
+                update.settings.is_enabled = update.differences.note(KEY_STATE, text).then_some(should_be_enabled);
             }
             _ => {}
         }
@@ -154,8 +184,14 @@ impl Comparison<'_> {
         let current = BTreeMap::from_iter(
             stored
                 .map(|grant| bound(&SeededGrant { id: grant.id, issuer: grant.issuer, terms: grant.terms.clone() }))
-                .filter(|(id, _)| wanted.contains_key(id) || stack_parts.contains(&PartKind::Grant.part(id))),
+                .filter(|(id, _)| {
+                    wanted.contains_key(id) || update.differences.is_from_file(&PartKind::Grant.part(id), stack_parts)
+                }),
         );
+        // A grant follows a role that the files have replaced. The API cannot have changed its terms.
+        for id in current.keys().filter(|id| wanted.contains_key(*id) && !self.replaced_ids.0.is_empty()) {
+            update.differences.edits.add(&PartKind::Grant.part(id));
+        }
 
         let merged = update.differences.merge(PartKind::Grant, &current, &wanted, stack_parts);
         let revoked = current.iter().filter(|(id, grant)| merged.get(*id) != Some(*grant));

@@ -1,11 +1,15 @@
-//! Installs the organization of the Terraform states. Like any other identity, it is created if it is missing, and only
-//! an update changes it or creates it again.
+//! Installs the organization of the Terraform states. Like any other identity, it is created if it is missing, and then
+//! follows the edits of its files.
 
 use std::time::Duration;
 
+use keyrum_service::baseline::UpdateScope;
 use keyrum_service::{IdentityError, Service};
 use keyrum_state::Organization;
 use tokio::time::Instant;
+
+use super::edits::stack_source;
+use crate::catalog::{Catalog, StackFormat};
 
 /// How long the organization may take to reach the other Regions.
 const REPLICATION_WAIT: Duration = Duration::from_secs(10);
@@ -13,10 +17,14 @@ const REPLICATION_WAIT: Duration = Duration::from_secs(10);
 /// Installs an organization through a node of the first Region, and returns the lines for the summary.
 pub(super) async fn install(
     organization: &Organization,
+    catalog: &Catalog,
     home: &Service,
-    update: bool,
+    scope: UpdateScope,
 ) -> Result<String, IdentityError> {
-    let report = home.identities().seed_organization(organization, update).await?;
+    // Any state can have a part of the organization.
+    let states = catalog.stacks.iter().filter(|stack| stack.format == StackFormat::Terraform);
+    let sources = states.map(|stack| format!("the organization in the {}", stack_source(&stack.root_stack)));
+    let report = home.identities().seed_organization(organization, sources.collect(), scope).await?;
 
     let Organization { id, members, policies, .. } = organization;
     let mut summary = if let Some((_, properties)) = report.differing.first() {
@@ -31,6 +39,10 @@ pub(super) async fn install(
     } else {
         format!("keyrum: organization {id}: accounts: {}, control policies: {}\n", members.len(), policies.len())
     };
+
+    if !report.replaced.is_empty() {
+        summary.insert_str(0, "keyrum: updated the organization from the seed files\n");
+    }
 
     let changed = report.changed();
     if !changed.is_empty() {

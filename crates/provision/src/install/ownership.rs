@@ -4,8 +4,8 @@
 //! new record, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy.
 //!
 //! Suppose that an edit removes a key's tag `team`, and a role. [`wanted_entries`] then has neither. [`new_record`]
-//! adds both from the earlier record: the tag as a part of the key, and the role as a *leftover*. An *update*
-//! (`--update-stacks`) removes both.
+//! adds both from the earlier record: the tag as a part of the key, and the role as a *leftover*. An *update* removes
+//! both.
 
 use std::collections::{BTreeMap, BTreeSet};
 

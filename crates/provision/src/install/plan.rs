@@ -5,16 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_service::baseline::{Baseline, DEFINITION, UpdateScope};
+use keyrum_service::declared_resource;
 use keyrum_state::command::{IdentityChange, SeedIdentities, SeedKeySettings};
 use keyrum_state::{Identity, Stacks, State, apply_command};
-use keyrum_types::{KeyState, MultiRegionRole, Origin, Region, UnixMillis, alias_arn, key_arn};
+use keyrum_types::{AliasName, KeyState, MultiRegionRole, Origin, Region, UnixMillis, alias_arn, key_arn};
 
+use super::canonical_name::CanonicalName;
 use super::difference::{Differences, Notice, label};
+use super::edits::{ReplacedIds, SUSPENSION, TARGET, UNIQUE_ID};
 use super::identity_update::{self, ChangedIds};
 use super::key_update::{Comparison, KeyUpdate};
 use super::leftovers::{self, Removals};
 use super::ownership::IdentityEntries;
-use super::provenance::{PartKind, Provenance};
+use super::provenance::Provenance;
 use super::regions::Regions;
 use super::suspension::Suspension;
 use crate::description::{Description, KeySource, WantedKey};
@@ -31,8 +35,11 @@ pub(super) struct Plan<'d> {
     pub(super) keys: Vec<KeyStep<'d>>,
     pub(super) suspension: Suspension<'d>,
     pub(super) removals: Removals,
+    /// The properties that the plan changes, each after its resource in the baseline.
+    pub(super) changed: Vec<(String, String)>,
+    /// Whether the start changes anything that exists.
     pub(super) is_update: bool,
-    /// Whether the start leaves differences that an update would resolve.
+    /// Whether the start leaves differences that `--update-stacks` would resolve.
     pub(super) leaves_differences: bool,
 }
 
@@ -54,57 +61,77 @@ pub(super) struct KeyStep<'d> {
 struct Planner<'d, 'a> {
     description: &'d Description,
     regions: &'a Regions<'a>,
-    update: bool,
+    baseline: &'a mut Baseline,
+    replaced_ids: &'a mut ReplacedIds,
     notice: &'a mut Notice,
+    changed: Vec<(String, String)>,
     /// The home Region's state after the changes so far.
     identities: State,
     now: UnixMillis,
 }
 
 impl<'d> Plan<'d> {
-    /// Adds the differences to `notice`, and returns the changes. An `update` takes the leftovers that it removes out of
-    /// `record`.
+    /// Adds the differences to `notice`, and returns the changes. Takes the leftovers that it removes out of `record`.
     pub(super) fn new(
         description: &'d Description,
         regions: &Regions<'_>,
         record: &mut Stacks,
-        update: bool,
+        baseline: &mut Baseline,
+        replaced_ids: &mut ReplacedIds,
         notice: &mut Notice,
     ) -> Result<Self, SeedFileError> {
+        // A second pass finds again what is still left.
+        notice.left.clear();
         let identities = regions.home_state().clone();
         let now = identities.region_time(regions.home.system_time());
-        let mut planner = Planner { description, regions, update, notice, identities, now };
+        let mut planner =
+            Planner { description, regions, baseline, replaced_ids, notice, changed: Vec::new(), identities, now };
 
         let (mut identities, identities_created) = planner.plan_identities(record)?;
-        let mut removals = leftovers::plan(
-            regions,
-            &description.catalog,
-            record,
-            planner.notice,
-            update.then_some(&mut planner.identities),
-        );
+        let catalog = &description.catalog;
+        let mut removals =
+            leftovers::plan(regions, catalog, record, planner.baseline, planner.notice, &mut planner.identities);
         identities.append(&mut removals.identities);
         let identity_entries = into_entries(identities);
 
         let mut keys = planner.plan_keys(record, &removals)?;
-        let suspension =
-            if update { Suspension::take_from(&mut keys, identity_entries.len()) } else { Suspension::default() };
+        let is_update = !planner.notice.resolved.is_empty();
+        let suspension = Suspension::take_from(&mut keys, identity_entries.len());
         keys.retain(KeyStep::has_changes);
 
-        let leaves_differences = !update && !planner.notice.changes.is_empty();
+        let mut changed = planner.changed;
+        let arn_of = |wanted: &&WantedKey| key_arn(&wanted.region, wanted.key.account, wanted.key.id);
+        let suspended = BTreeSet::from_iter(suspension.suspended.iter().map(arn_of));
+        let resumed = suspension.resumed.iter().map(arn_of).filter(|arn| suspended.contains(arn));
+        changed.extend(resumed.map(|arn| (arn, SUSPENSION.to_owned())));
+
+        let leaves_differences = !planner.notice.left.is_empty();
         Ok(Self {
             identity_entries,
             identities_created,
             keys,
             suspension,
             removals,
-            is_update: update,
+            changed,
+            is_update,
             leaves_differences,
         })
     }
 }
 
 impl<'d> Planner<'d, '_> {
+    /// Starts the differences of a resource.
+    fn differences_of(&self, resource: &str) -> Differences {
+        Differences::new(self.description.catalog.noun(), self.baseline.edits(resource))
+    }
+
+    /// Adds the differences of a resource to the notice, and remembers the properties that this start changes.
+    fn report(&mut self, resource: &str, label: &str, differences: Differences) {
+        let properties = differences.resolved.iter().map(|(property, _)| property.clone());
+        self.changed.extend(properties.map(|property| (resource.to_owned(), property)));
+        self.notice.add(label, differences);
+    }
+
     /// Returns the changes to the files' identities, and how many of them are creations.
     fn plan_identities(&mut self, record: &Stacks) -> Result<(Vec<IdentityChange>, usize), SeedFileError> {
         let description = self.description;
@@ -117,16 +144,18 @@ impl<'d> Planner<'d, '_> {
             let entry = entries.get(identity);
             let wanted = identity_update::prepare(&self.identities, identity, &ids, self.now);
             let existing = self.identities.identity(&identity.name()).cloned();
-            let (change, differences) = match &existing {
-                None => self.create_identity(wanted),
+            let resource = CanonicalName::of_identity(identity);
+            let mut differences = self.differences_of(resource.as_str());
+            let change = match &existing {
+                None => self.create_identity(wanted, &mut differences),
                 Some(_) if entry.is_some_and(|entry| description.catalog.undetermined.contains(&entry.arn)) => continue,
                 Some(existing) => {
                     let stack_parts = entry.map_or_default(Provenance::of).parts;
-                    self.update_identity(&existing.identity, wanted, &stack_parts)
+                    self.update_identity(&existing.identity, wanted, &stack_parts, &mut differences)
                 }
             };
             // The notice names an identity by its entry in the record, if it has one.
-            self.notice.add(&entry.map_or_else(|| identity.name().to_string(), label), differences);
+            self.report(resource.as_str(), &entry.map_or_else(|| identity.name().to_string(), label), differences);
 
             if let Some(change) = change {
                 let command = SeedIdentities { changes: vec![change.clone()] }.into();
@@ -139,59 +168,63 @@ impl<'d> Planner<'d, '_> {
         Ok((changes, created))
     }
 
-    /// Plans a missing identity. Only an update creates one that was deleted, or whose managed policy is missing. By
-    /// then, the update has planned the files' managed policies, which come first.
-    fn create_identity(&self, wanted: Identity) -> (Option<IdentityChange>, Differences) {
-        let noun = self.description.catalog.noun();
-        let mut differences = Differences::new(noun);
-        if self.identities.deletion_revision(&wanted.name()).is_some() {
-            differences.changes.push(format!("it was deleted earlier, although the {noun} has it"));
-        }
-        for arn in wanted.iam_settings().into_iter().flat_map(|iam| iam.policy_arns()) {
-            if self.identities.managed_policy_document(arn).is_none() {
-                differences.changes.push(format!("it cannot be created before {arn}"));
-            }
+    /// Plans a missing identity. One that was deleted is created again only if its definition is applied. The files'
+    /// managed policies come first, so they have been planned by now.
+    fn create_identity(&self, wanted: Identity, differences: &mut Differences) -> Option<IdentityChange> {
+        let noun = differences.noun;
+        let name = wanted.name();
+        let is_from_identity_file =
+            !differences.edits.are_known() && self.baseline.was_removed(&declared_resource(&name));
+        if is_from_identity_file || differences.edits.has(UNIQUE_ID) {
+            differences.edits.add(DEFINITION);
         }
 
-        // Each change noted above is an obstacle that only an update may pass.
-        let is_created = self.update || differences.changes.is_empty();
-        (is_created.then_some(IdentityChange { delete: None, put: Some(wanted) }), differences)
+        let mut is_created = true;
+        let policy_arns = wanted.iam_settings().into_iter().flat_map(|iam| iam.policy_arns());
+        for arn in policy_arns.filter(|arn| self.identities.managed_policy_document(arn).is_none()) {
+            differences.left.push(format!("it cannot be created before {arn}"));
+            is_created = self.baseline.scope() == UpdateScope::Everything;
+        }
+        if is_created && self.identities.deletion_revision(&name).is_some() {
+            is_created = differences.note(DEFINITION, format!("it was deleted earlier, although the {noun} has it"));
+        }
+        is_created.then_some(IdentityChange { delete: None, put: Some(wanted) })
     }
 
-    /// Compares an identity with its file. An update also changes it, if a stack has created it. `stack_parts` names the
-    /// tags and policies that stacks have set. An update removes no others.
+    /// Compares an identity with its file, and plans its update if a stack has created it. `stack_parts` names the tags
+    /// and policies that stacks have set. An update removes no others.
     fn update_identity(
-        &self,
+        &mut self,
         existing: &Identity,
         wanted: Identity,
         stack_parts: &BTreeSet<String>,
-    ) -> (Option<IdentityChange>, Differences) {
-        let noun = self.description.catalog.noun();
-        let (mut updated, mut differences) =
-            identity_update::update(&self.identities, existing, &wanted, stack_parts, noun);
-        let is_of_stack = self.regions.is_of_stack(existing);
-        let is_replaced = is_of_stack && identity_update::is_replaced(existing, &wanted);
-        if is_replaced {
-            differences.differs("unique ID");
-            updated = wanted;
+        differences: &mut Differences,
+    ) -> Option<IdentityChange> {
+        let noun = differences.noun;
+        let mut updated =
+            identity_update::update(&self.identities, existing, &wanted, stack_parts, self.replaced_ids, differences);
+        if !self.regions.is_of_stack(existing) {
+            if !differences.resolved.is_empty() || !differences.left.is_empty() {
+                differences.leave_all();
+                let remark = format!("no {noun} created it; delete it, so that an update can create the {noun}'s");
+                differences.remarks.push(remark);
+            }
+            return None;
         }
 
-        let differs = !differences.changes.is_empty();
-        if differs && !is_of_stack {
-            // Leave this identity alone: turn its `changes`, which an update applies, into `remarks`, which are only
-            // printed.
-            differences.remarks.append(&mut differences.changes);
-            differences
-                .remarks
-                .push(format!("no {noun} created it; delete it, so that an update can create the {noun}'s"));
+        let is_replaced = identity_update::is_replaced(existing, &wanted) && differences.differs(UNIQUE_ID);
+        if is_replaced {
+            let ids = existing.unique_id().zip(wanted.unique_id());
+            self.replaced_ids.0.extend(ids.map(|(old, new)| (old.to_owned(), new.to_owned())));
+            updated = wanted;
         }
-        if !(differs && is_of_stack && self.update) {
-            return (None, differences);
+        if differences.resolved.is_empty() {
+            return None;
         }
 
         // If the name now differs in upper and lower case, delete the identity under its old name.
         let delete = Some(existing.name()).filter(|name| is_replaced || *name != updated.name());
-        (Some(IdentityChange { delete, put: Some(updated) }), differences)
+        Some(IdentityChange { delete, put: Some(updated) })
     }
 
     /// Returns the changes to the files' keys and aliases. `creation` has created the keys, unless that was impossible.
@@ -201,12 +234,9 @@ impl<'d> Planner<'d, '_> {
         let ids = ChangedIds::find(&self.identities, &description.identities);
         let seen_from = |region| (region, self.identities.seen_from(Region::clone(region)));
         let identities = BTreeMap::from_iter(regions.states.keys().map(seen_from));
-        let seeds = BTreeMap::from_iter(
-            description.keys.iter().flat_map(|key| key.seed.regions().map(move |it| ((it, key.seed.key), &key.seed))),
-        );
+        let seeds = description.seeds_by_place();
+        let replaced_ids = ReplacedIds(self.replaced_ids.0.clone());
 
-        // A second pass finds the same differences again.
-        self.notice.of_key_lists.clear();
         let mut steps = Vec::new();
         for wanted_key in &description.wanted_keys {
             let WantedKey { region, key, .. } = wanted_key;
@@ -216,23 +246,33 @@ impl<'d> Planner<'d, '_> {
                 continue;
             };
             let seed = seeds[&(region, *key)];
-            let comparison =
-                Comparison { existing, wanted_key, seed, state, identities: &identities[region], ids: &ids };
+            let arn = key_arn(region, key.account, key.id);
+            let comparison = Comparison {
+                existing,
+                wanted_key,
+                seed,
+                state,
+                identities: &identities[region],
+                ids: &ids,
+                replaced_ids: &replaced_ids,
+                edits: self.baseline.edits(&arn),
+            };
 
             let is_unfinished = comparison.is_unfinished();
-            let may_change = self.update && matches!(wanted_key.source, KeySource::Template | KeySource::Deployed);
-            let KeyUpdate { cancels_deletion, mut settings, .. } = self.compare_key(&comparison, record, may_change);
-            self.compare_aliases(&comparison, record, may_change, &mut settings);
+            let may_change = self.baseline.scope() != UpdateScope::Nothing && wanted_key.source != KeySource::Assumed;
+            let KeyUpdate { cancels_deletion, mut settings, .. } = self.compare_key(&comparison, record, removals);
+            self.compare_aliases(&comparison, record, &mut settings);
 
             let loses_alias = comparison.other_aliases().any(|alias| {
                 let arn = alias_arn(region, key.account, alias);
-                record.get(&arn).is_some() || removals.aliases.contains_key(&arn)
+                let is_moved = self.baseline.defines(&arn) && self.baseline.edits(&arn).applies(TARGET);
+                is_moved || removals.aliases.contains_key(&arn)
             });
             let is_imported_replica = wanted_key.source == KeySource::Deployed
                 && existing.origin == Origin::External
                 && existing.multi_region == Some(MultiRegionRole::Replica);
             // No later update would enable a key that the files describe only in part.
-            let is_undetermined = || description.catalog.undetermined.contains(&key_arn(region, key.account, key.id));
+            let is_undetermined = || description.catalog.undetermined.contains(&arn);
             let step = KeyStep {
                 wanted_key,
                 is_unfinished,
@@ -249,6 +289,11 @@ impl<'d> Planner<'d, '_> {
             if may_change || step.has_changes() {
                 steps.push(step);
             }
+        }
+
+        // A start that only creates resources mixes no versions of the files.
+        if self.notice.resolved.is_empty() {
+            steps.iter_mut().for_each(|step| step.can_be_suspended = false);
         }
         Ok(steps)
     }
@@ -267,58 +312,51 @@ impl<'d> Planner<'d, '_> {
                     format!("the replica {} has not arrived in {region} yet", key.id),
                 ));
             }
-            KeySource::KeyList if !is_on_its_way => self.notice.of_key_lists.push(format!(
-                "{at}: key {} was not created in {region}, because only an enabled primary key with material can be \
-                 replicated",
-                key.id
-            )),
+            KeySource::KeyList if !is_on_its_way => self.notice.add_remark(
+                &place_label(wanted_key),
+                "it was not created, because only an enabled primary key with material can be replicated".to_owned(),
+            ),
             _ => {}
         }
         Ok(())
     }
 
     /// Reports the differences of a key, and returns the changes that this start makes to it.
-    fn compare_key(&mut self, comparison: &Comparison<'_>, record: &Stacks, may_change: bool) -> KeyUpdate {
-        let WantedKey { at, region, key, source, .. } = comparison.wanted_key;
+    fn compare_key(&mut self, comparison: &Comparison<'_>, record: &Stacks, removals: &Removals) -> KeyUpdate {
+        let WantedKey { region, key, source, .. } = comparison.wanted_key;
         let catalog = &self.description.catalog;
         let arn = key_arn(region, key.account, key.id);
         let entry = record.get(&arn);
         let stack_parts = entry.map_or_default(Provenance::of).parts;
 
-        match source {
-            // An unfinished key gets its settings even without an update, and they do not count as differences.
-            _ if comparison.is_unfinished() => return comparison.update(&stack_parts, catalog.noun()),
-            KeySource::KeyList => {
-                // Nothing records which tags an earlier version of the file had, so all count as its own.
-                let tags = comparison.existing.tags.keys().map(|name| PartKind::Tag.part(name)).collect();
-                let differences = comparison.update(&tags, "file").differences.changes.into_iter();
-                let aliases = comparison.other_aliases().map(|alias| format!("{alias} is not in the file"));
-                let lines = comparison.material_remark().into_iter().chain(differences).chain(aliases);
-                self.notice.of_key_lists.extend(lines.map(|line| format!("{at}: key {} in {region}: {line}", key.id)));
-            }
-            KeySource::Template | KeySource::Deployed if !catalog.undetermined.contains(&arn) => {
-                let mut update = comparison.update(&stack_parts, catalog.noun());
-                let differences = std::mem::replace(&mut update.differences, Differences::new(catalog.noun()));
-                self.notice.add(&entry.map_or(arn, label), differences);
-                if may_change {
-                    return update;
-                }
-            }
-            _ => {}
+        // The settings of an unfinished key do not count as differences.
+        if comparison.is_unfinished() {
+            return comparison.update(&stack_parts, catalog.noun());
         }
-        comparison.unchanged(catalog.noun())
+        if *source == KeySource::Assumed || catalog.undetermined.contains(&arn) {
+            return comparison.unchanged(catalog.noun());
+        }
+
+        let mut update = comparison.update(&stack_parts, catalog.noun());
+        let mut differences = std::mem::replace(&mut update.differences, self.differences_of(&arn));
+        let mut label = entry.map_or_else(|| arn.clone(), label);
+        if *source == KeySource::KeyList {
+            let is_foreign = |alias: &&AliasName| {
+                let arn = alias_arn(region, key.account, alias);
+                !self.baseline.defines(&arn) && !removals.aliases.contains_key(&arn)
+            };
+            let aliases = comparison.other_aliases().filter(is_foreign);
+            differences.remarks.extend(aliases.map(|alias| format!("{alias} is not in the file")));
+            differences.remarks.extend(comparison.material_remark());
+            label = place_label(comparison.wanted_key);
+        }
+        self.report(&arn, &label, differences);
+        update
     }
 
     /// Reports the differences of a key's aliases, and adds those that this start creates or moves to `settings`.
-    fn compare_aliases(
-        &mut self,
-        comparison: &Comparison<'_>,
-        record: &Stacks,
-        may_change: bool,
-        settings: &mut SeedKeySettings,
-    ) {
-        let WantedKey { at, region, key, source, .. } = comparison.wanted_key;
-        let noun = self.description.catalog.noun();
+    fn compare_aliases(&mut self, comparison: &Comparison<'_>, record: &Stacks, settings: &mut SeedKeySettings) {
+        let WantedKey { at, region, key, .. } = comparison.wanted_key;
         for (alias, target) in comparison.differing_aliases() {
             // Every start creates a missing alias.
             if target.is_none() && (comparison.is_unfinished() || !comparison.is_out_of_use()) {
@@ -326,25 +364,35 @@ impl<'d> Planner<'d, '_> {
                 continue;
             }
 
-            let instead = target.map(|target| format!("points to key {} instead of {}", target.id, key.id));
-            let text = instead.unwrap_or_else(|| "is missing, because its key is not enabled".to_owned());
-            if matches!(source, KeySource::KeyList | KeySource::Assumed) {
-                self.notice.of_key_lists.push(format!("{at}: {alias} in {region} {text}, and was left unchanged"));
-                continue;
+            let arn = alias_arn(region, key.account, alias);
+            let mut differences = self.differences_of(&arn);
+            let is_new = target.is_none() && !differences.edits.are_known() && comparison.edits.are_known();
+            if is_new || differences.edits.has(DEFINITION) {
+                differences.edits.add(TARGET);
             }
 
+            let text = match target {
+                Some(target) => format!("the alias points to key {} instead of {}", target.id, key.id),
+                None => "the alias is missing, because its key is not enabled".to_owned(),
+            };
             // The alias of an AWS managed key never moves.
-            let mut differences = Differences::new(noun);
             if alias.is_aws_reserved() {
-                differences.remarks.push(format!("the alias {text}"));
-            } else {
-                differences.changes.push(format!("the alias {text}"));
-                settings.aliases.extend(may_change.then(|| alias.clone()));
+                differences.remarks.push(text);
+            } else if differences.note(TARGET, text) {
+                settings.aliases.push(alias.clone());
             }
-            let arn = alias_arn(region, key.account, alias);
-            self.notice.add(&record.get(&arn).map_or(arn, label), differences);
+            self.report(
+                &arn,
+                &record.get(&arn).map_or_else(|| format!("{at}: {alias} in {region}"), label),
+                differences,
+            );
         }
     }
+}
+
+/// Returns the name in a notice of a key that belongs to no stack.
+fn place_label(WantedKey { at, region, key, .. }: &WantedKey) -> String {
+    format!("{at}: key {} in {region}", key.id)
 }
 
 /// Divides the changes to identities among log entries.

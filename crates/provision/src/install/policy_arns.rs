@@ -1,12 +1,15 @@
 //! Rejects an update that would change a managed policy's ARN while a role or user still needs the old one.
 //!
-//! Suppose that a template moves `policy/audit` to `policy/team/audit`. `--update-stacks` also rewrites the attachments
+//! Suppose that a template moves `policy/audit` to `policy/team/audit`. An update also rewrites the attachments
 //! that the templates define. A role to which the policy was attached through the API would keep an ARN that no longer
 //! exists. A *holder* of a policy is an identity that has it attached, or as its permissions boundary.
 
+use keyrum_service::baseline::Baseline;
 use keyrum_state::{IamSettings, Identity, StackResource, Stacks};
 
+use super::canonical_name::CanonicalName;
 use super::difference::label;
+use super::edits::{NAME, PATH};
 use super::ownership::IdentityEntries;
 use super::provenance::{PartKind, Provenance};
 use super::regions::{Existing, Regions};
@@ -18,13 +21,15 @@ pub(super) fn check(
     regions: &Regions<'_>,
     identities: &[(Position, Identity)],
     recorded: &Stacks,
+    baseline: &Baseline,
 ) -> Result<(), String> {
     let entries = IdentityEntries::of(recorded);
     for (_, identity) in identities {
         if let Identity::Policy(new) = identity
             && let Some(entry) = entries.get(identity)
             && let Some(Existing::Identity(Identity::Policy(old))) = regions.find(&entry.arn)
-            && (old.path != new.path || old.name != new.name)
+            && let edits = baseline.edits(CanonicalName::of_identity(identity).as_str())
+            && (old.path != new.path && edits.applies(PATH) || old.name != new.name && edits.applies(NAME))
         {
             // The entry matches by name, ignoring path and case, so the names can differ only in case. Such a
             // change deletes the old policy, which any holder prevents.

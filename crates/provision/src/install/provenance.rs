@@ -1,4 +1,4 @@
-//! Remembers what stacks have set on a resource, so that `--update-stacks` removes nothing else.
+//! Remembers what stacks have set on a resource, so that an update removes nothing else.
 //!
 //! A resource's *parts* are its tags, policies and grants, with names such as `tag team` and `inline policy audit`. If a
 //! template once set the tag `team` and no longer does, an update removes it. A tag that was added through the API

@@ -8,8 +8,10 @@
 use std::collections::BTreeSet;
 
 use keyrum_control::failover::Note;
+use keyrum_service::baseline::{Baseline, UpdateScope};
 use keyrum_state::{StackResource, Stacks};
 
+use super::canonical_name::CanonicalName;
 use super::difference::{Notice, label};
 use super::provenance::Provenance;
 use super::regions::Regions;
@@ -44,11 +46,12 @@ impl Record {
         description: &Description,
         files: &StackFiles,
         regions: &Regions<'_>,
-        update: bool,
+        baseline: &Baseline,
         notice: &mut Notice,
     ) -> Result<Self, String> {
         // Find the resources that the files want, and the old record (`earlier`).
         let catalog = &description.catalog;
+        let updates_all = baseline.scope() == UpdateScope::Everything;
         let wanted = regions.with_actual_arns(&ownership::wanted_entries(description));
         let recorded = regions.recorded();
         let (notes, resources): (Vec<_>, Vec<_>) = recorded.iter().cloned().partition(Note::is_entry);
@@ -60,13 +63,14 @@ impl Record {
         // First, a stack name that was guessed from a file's path must not give that file the wrong keys.
         let mut name_warnings = Vec::new();
         for guess in files.guesses() {
-            name_warnings.extend(guessed_names::check(guess, regions, catalog, &earlier, update)?);
+            name_warnings.extend(guessed_names::check(guess, regions, catalog, &earlier, baseline)?);
         }
 
         // Second, the new record must not let an update remove what belongs to a stack that is not loaded this time.
+        // The baseline counts no such removal as an edit.
         let mut entries = ownership::new_record(regions, &wanted, &earlier, description);
         for redefinition in absent_stacks::redefinitions(regions, &earlier, &wanted) {
-            if update {
+            if updates_all {
                 redefinition.check_update(catalog).map_err(|error| error.to_string())?;
             } else if let Some(entry) = redefinition.entry_of_absent_owner(catalog) {
                 entries.insert(entry);
@@ -74,9 +78,7 @@ impl Record {
         }
 
         // Third, an update must not change a managed policy's ARN while a role or user still needs the old one.
-        if update {
-            policy_arns::check(regions, &description.identities, &entries)?;
-        }
+        policy_arns::check(regions, &description.identities, &entries, baseline)?;
 
         // Store which file each stack came from now, so that a new stack keeps its file even if this start fails. A
         // stored guess is never checked again, so after a warning leave this to `finish`, which returns the warning.
@@ -88,7 +90,7 @@ impl Record {
         let absent = Vec::from_iter(wanted.iter().filter(|resource| regions.find(&resource.arn).is_none()));
         let adds_keys = absent.iter().any(|resource| resource.key_id().is_some());
         let mut absent_at_begin = BTreeSet::from_iter(absent.into_iter().map(|resource| resource.arn.clone()));
-        let note_entries = notes.at_begin(catalog, update || !absent_at_begin.is_empty());
+        let note_entries = notes.at_begin(catalog, updates_all || baseline.has_edits() || !absent_at_begin.is_empty());
         if earlier.is_empty() || notes.was_interrupted() {
             absent_at_begin.clear();
         }
@@ -131,7 +133,7 @@ impl Record {
         description: &Description,
         files: &StackFiles,
         regions: &Regions<'_>,
-        update: bool,
+        baseline: &Baseline,
         notice: &mut Notice,
     ) -> Result<String, String> {
         let catalog = &description.catalog;
@@ -140,7 +142,7 @@ impl Record {
             let exists = regions.find(&resource.arn).is_some();
             let label = label(resource);
             // An identity that an update has created again is already listed, with its deletion as a change.
-            if exists && self.absent_at_begin.contains(&resource.arn) && !notice.changes.contains_key(&label) {
+            if exists && self.absent_at_begin.contains(&resource.arn) && !notice.resolved.contains_key(&label) {
                 notice.created.push(label);
             } else if !exists && resource.key_id().is_some() {
                 let remark = "it was not created, because only an enabled primary key with material can be replicated; \
@@ -151,13 +153,23 @@ impl Record {
         }
 
         // The entries from `begin` also list the tags and policies of earlier files. An update has removed those.
-        for resource in self.wanted.iter().filter(|it| update && !catalog.undetermined.contains(&it.arn)) {
-            let unique_ids = self.entries.get(&resource.arn).map_or_default(Provenance::of).unique_ids;
-            self.entries.insert(Provenance { unique_ids, ..Provenance::default() }.added_to(resource.clone()));
+        for resource in self.wanted.iter().filter(|it| !catalog.undetermined.contains(&it.arn)) {
+            let Some(mut entry) = self.entries.get(&resource.arn).cloned() else {
+                continue;
+            };
+            if baseline.scope() == UpdateScope::Everything {
+                let unique_ids = Provenance::of(&entry).unique_ids;
+                entry = Provenance { unique_ids, ..Provenance::default() }.added_to(resource.clone());
+            } else {
+                let edits = baseline.edits(CanonicalName::of_arn(&resource.arn).as_str());
+                entry.parts.retain(|part| resource.parts.contains(part) || !edits.has(part));
+            }
+            self.entries.insert(entry);
         }
 
-        let leaves_differences = !update && !notice.changes.is_empty();
-        self.store(regions, self.notes.at_finish(catalog, leaves_differences, &missing_replicas)).await?;
+        let has_finished_edits = baseline.scope() != UpdateScope::Nothing;
+        let notes = self.notes.at_finish(catalog, !notice.left.is_empty(), has_finished_edits, &missing_replicas);
+        self.store(regions, notes).await?;
         files.write()?;
         Ok(self.name_warnings.concat())
     }

@@ -5,7 +5,7 @@
 //!
 //! - While a start is under way, new keys are locked, and changing ones may be disabled. They would count as not in use.
 //!   The gap [`UNFINISHED`] is therefore stored first, and stays if the start is interrupted.
-//! - A start without an update changes nothing that exists. A key whose policy an earlier file lacked thus keeps its
+//! - A start can leave differences. A key whose policy an earlier file lacked then keeps its
 //!   substitute, even if today's file has the policy. The earlier gaps stay for as long as any difference does.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +18,10 @@ use crate::catalog::{Catalog, RootStack};
 
 /// The name of the gap of a start that has not finished.
 const UNFINISHED: &str = "unfinished-load";
+
+/// That gap's reason. Version 1.10.0 gave another, because only `--update-stacks` finishes what it has started.
+const UNFINISHED_REASON: &str =
+    "The seed files are only partly loaded. If their loading was interrupted, start again with them";
 
 /// The notes during one installation, apart from those of today's files.
 #[derive(Default)]
@@ -61,11 +65,9 @@ impl StoredNotes {
 
     /// Returns the entries to store before the first change. `may_change` is false if the start will change nothing.
     pub(super) fn at_begin(&self, catalog: &Catalog, may_change: bool) -> Vec<StackResource> {
-        let reason = "The seed files are only partly loaded. If their loading was interrupted, start again with them \
-                      and with --update-stacks";
         let mut gaps = self.earlier_gaps.clone();
         if may_change {
-            let gap = Gap::new(UNFINISHED, GapKind::KeySettings, reason);
+            let gap = Gap::new(UNFINISHED, GapKind::KeySettings, UNFINISHED_REASON);
             gaps.extend(catalog.stacks.iter().map(|stack| (stack.root_stack.clone(), gap.clone())));
         }
         self.entries(catalog, gaps)
@@ -76,9 +78,11 @@ impl StoredNotes {
         &self,
         catalog: &Catalog,
         leaves_differences: bool,
+        has_finished_edits: bool,
         missing_replicas: &[&StackResource],
     ) -> Vec<StackResource> {
         let mut gaps = if leaves_differences { self.earlier_gaps.clone() } else { Vec::new() };
+        gaps.retain(|(_, gap)| !(has_finished_edits && gap.reason == UNFINISHED_REASON));
         for replica in missing_replicas {
             gaps.extend(replica.root.clone().map(|root| (root, missing_replica_gap(replica))));
         }
@@ -147,11 +151,12 @@ mod tests {
         let next = StoredNotes::new(interrupted.clone(), &catalog);
         assert!(next.was_interrupted());
         assert_eq!(next.at_begin(&catalog, true), interrupted);
-        assert_eq!(next.at_finish(&catalog, true, &[]), interrupted);
-        assert!(next.at_finish(&catalog, false, &[]).is_empty());
+        assert_eq!(next.at_finish(&catalog, true, false, &[]), interrupted);
+        assert!(next.at_finish(&catalog, true, true, &[]).is_empty());
+        assert!(next.at_finish(&catalog, false, false, &[]).is_empty());
 
         let of_other_files = Catalog::default();
         let unrelated = StoredNotes::new(interrupted.clone(), &of_other_files);
-        assert_eq!(unrelated.at_finish(&of_other_files, false, &[]), interrupted);
+        assert_eq!(unrelated.at_finish(&of_other_files, false, true, &[]), interrupted);
     }
 }

@@ -5,7 +5,7 @@
 //! that the new files have it the other way around. The new role and the old key would together allow it.
 //!
 //! An update that changes identities or moves aliases therefore first *suspends* the keys whose access changes too: it
-//! disables them, and enables them last. Trade-off: if it is interrupted, they stay disabled until the next update.
+//! disables them, and enables them last. Trade-off: if it is interrupted, they stay disabled until the next start.
 
 use super::plan::KeyStep;
 use crate::description::WantedKey;

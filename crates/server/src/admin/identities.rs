@@ -8,7 +8,10 @@ mod responses;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyrum_service::{AccessKeyPlan, AccountPlan, IdentityError, RolePlan, Service, ServiceError, UserPlan};
+use keyrum_service::{
+    AccessKeyPlan, AccountPlan, IdentityError, IdentityFileStart, IdentityReport, RolePlan, Service, ServiceError,
+    UserPlan,
+};
 use keyrum_state::{IdentityName, Organization, Refusal};
 use keyrum_types::{AccountId, PrincipalError, PrincipalName};
 use serde::{Deserialize, Serialize};
@@ -307,6 +310,9 @@ pub enum IdentityAction {
         #[serde(default)]
         replace: bool,
     },
+    /// Applies a file at a start: creates what is new and, with `applies_edits`, applies what has changed in the file
+    /// since the last start. `file_name` lacks the directory, and `node` is set by a node that is started on its own.
+    Load { identities: IdentitiesForm, file_name: String, node: Option<String>, applies_edits: bool },
     /// Deletes an identity. The name can also be the organization's ID.
     Delete { name: String },
     /// Generates an access key for a user, or for an account's root user.
@@ -382,22 +388,16 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
     let mut response = IdentityChange::default();
     let changed_identities = match action {
         IdentityAction::Apply { identities, replace } => {
-            let invalid = |error: IdentityFileError| AdminError(400, error.to_string());
-            let plan = identities.plan().map_err(invalid)?;
-            let organization = identities.organization(&plan, service.region().partition()).map_err(invalid)?;
+            let (plan, organization) = plan_for(service, &identities)?;
             let report = service.identities().apply_identities(&plan, organization.as_ref(), replace).await?;
-            let differing = report
-                .differing
-                .iter()
-                .map(|(name, fields)| DifferingIdentity { name: name.to_string(), fields: to_strings(fields) });
-            response.applied = Some(ApplySummary {
-                created: to_strings(&report.created),
-                replaced: to_strings(&report.replaced),
-                unchanged: report.unchanged,
-                differing: differing.collect(),
-                deleted: to_strings(&report.deleted),
-                access_keys: report.generated_keys.iter().map(Into::into).collect(),
-            });
+            response.applied = Some(summary_of(&report));
+            report.changed()
+        }
+        IdentityAction::Load { identities, file_name, node, applies_edits } => {
+            let (plan, organization) = plan_for(service, &identities)?;
+            let start = IdentityFileStart { file_name: &file_name, node: node.as_deref(), applies_edits };
+            let report = Box::pin(service.identities().load_identities(&plan, organization.as_ref(), &start)).await?;
+            response.applied = Some(summary_of(&report));
             report.changed()
         }
         IdentityAction::Delete { name } => {
@@ -437,6 +437,29 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
 
     response.replication = wait_for_replication(service, &changed_identities).await;
     Ok(json!(response))
+}
+
+/// Returns the accounts and the organization of a file, for the partition of a node.
+fn plan_for(service: &Service, form: &IdentitiesForm) -> Result<(Vec<AccountPlan>, Option<Organization>), AdminError> {
+    let invalid = |error: IdentityFileError| AdminError(400, error.to_string());
+    let plan = form.plan().map_err(invalid)?;
+    let organization = form.organization(&plan, service.region().partition()).map_err(invalid)?;
+    Ok((plan, organization))
+}
+
+fn summary_of(report: &IdentityReport) -> ApplySummary {
+    let differing = report.differing.iter();
+    let differing =
+        differing.map(|(name, fields)| DifferingIdentity { name: name.to_string(), fields: to_strings(fields) });
+    ApplySummary {
+        created: to_strings(&report.created),
+        replaced: to_strings(&report.replaced),
+        unchanged: report.unchanged,
+        differing: differing.collect(),
+        deleted: to_strings(&report.deleted),
+        access_keys: report.generated_keys.iter().map(Into::into).collect(),
+        notes: report.notes.clone(),
+    }
 }
 
 /// Waits for a change to reach the other Regions, and returns which have it. The change is committed, so a failure to

@@ -1,7 +1,11 @@
 //! Applies an identity *plan*: the accounts, users, roles and organization that an identity file describes.
 //!
-//! At startup, only absent identities are created. An identity that differs from the file stays as it is, and a deleted
-//! one stays deleted, because a restart must not bring back a permission that was revoked.
+//! `keyrum identity apply` overwrites whole identities. A start must not bring back a permission that was revoked, so
+//! `load` changes only the properties that were edited in the file.
+
+mod edits;
+mod load;
+mod organization;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -16,7 +20,10 @@ use keyrum_state::{
 use keyrum_types::{AccountId, SealedMaterial, UnixMillis};
 use zeroize::Zeroizing;
 
+pub use self::edits::declared_resource;
+pub use self::load::IdentityFileStart;
 use super::{IdentityError, NewAccessKey};
+use crate::baseline::canonical_json;
 use crate::bulk_load::{PROPOSAL_BATCH_SIZE, empty_state};
 use crate::identities::IdentityManager;
 use crate::request::policy_errors::PolicyTexts;
@@ -104,12 +111,16 @@ pub struct IdentityReport {
     pub deleted: Vec<IdentityName>,
     /// The access keys whose secrets were generated.
     pub generated_keys: Vec<NewAccessKey>,
+    /// The identities that a start has deleted, or from which it has taken an access key.
+    pub reduced: Vec<IdentityName>,
+    /// The sentences about what a start has removed, or has left although the file lacks it.
+    pub notes: Vec<String>,
 }
 
 impl IdentityReport {
-    /// Returns the identities that were created or replaced.
+    /// Returns the identities that were created, changed or deleted.
     pub fn changed(&self) -> Vec<IdentityName> {
-        self.created.iter().chain(&self.replaced).cloned().collect()
+        self.created.iter().chain(&self.replaced).chain(&self.reduced).cloned().collect()
     }
 }
 
@@ -382,27 +393,6 @@ impl IdentityManager {
         Ok(report)
     }
 
-    /// Applies the organization of a seed file, by the rules of [`apply_identities`](Self::apply_identities). It does
-    /// not wait for the other Regions.
-    pub async fn seed_organization(
-        &self,
-        organization: &Organization,
-        replace: bool,
-    ) -> Result<IdentityReport, IdentityError> {
-        self.log.require_feature(organization.feature()).await?;
-        let planned = PlannedIdentity::Organization(organization);
-        let state = self.log.latest_identities().await?;
-        let result = try_plan(&state, std::slice::from_ref(&planned), replace)
-            .map_err(|rejection| IdentityError::PlanRejected(rejection.1))?;
-        if result.organization() == Some(organization) {
-            check_accounts(&result)?;
-        }
-
-        let mut report = IdentityReport::default();
-        report.add(planned.name(), self.apply_identity(&planned, replace).await?);
-        Ok(report)
-    }
-
     /// Binds the users and roles in a role's trust policy to their unique IDs.
     async fn bind_trust_policy(&self, role: &IdentityName) -> Result<(), IdentityError> {
         let changed = self.change_identity(role, |existing| {
@@ -549,8 +539,11 @@ impl IdentityManager {
                 let state = self.group.state();
                 compare(
                     "trust",
-                    equals_ignoring_line_endings(&plan.trust, &actual.trust)
-                        || state.bind_policy(&plan.trust) == state.bind_policy(actual.trust.text()),
+                    is_same_policy(&plan.trust, &actual.trust)
+                        || is_same_policy(
+                            &state.bind_policy(&plan.trust),
+                            &StoredPolicy::new(state.bind_policy(actual.trust.text())),
+                        ),
                 );
                 compare("policies", same_policies(&plan.policies, &actual.policies));
                 compare("boundary", same_boundary(plan.boundary.as_deref(), actual.boundary.as_ref()));
@@ -558,13 +551,7 @@ impl IdentityManager {
                 compare("max_session_seconds", seconds == actual.session_seconds_max);
             }
             (PlannedIdentity::Organization(plan), Identity::Organization(actual)) => {
-                compare("id", plan.id == actual.id);
-                compare("root", plan.root == actual.root);
-                compare("management_account", plan.management_account == actual.management_account);
-                compare("members", plan.members == actual.members);
-                compare("policies", plan.policies == actual.policies);
-                compare("targets", plan.attachments == actual.attachments);
-                compare("allow-lists", plan.restricted_targets == actual.restricted_targets);
+                organization::differences(plan, actual).for_each(|field| compare(field, false));
             }
             _ => unreachable!("an identity was looked up by its kind and name"),
         }
@@ -589,20 +576,17 @@ impl IdentityManager {
 
 fn same_policies(planned: &BTreeMap<String, String>, actual: &BTreeMap<String, StoredPolicy>) -> bool {
     planned.len() == actual.len()
-        && planned
-            .iter()
-            .all(|(name, text)| actual.get(name).is_some_and(|policy| equals_ignoring_line_endings(text, policy)))
+        && planned.iter().all(|(name, text)| actual.get(name).is_some_and(|policy| is_same_policy(text, policy)))
 }
 
 fn same_boundary(planned: Option<&str>, actual: Option<&StoredPolicy>) -> bool {
     match (planned, actual) {
-        (Some(text), Some(policy)) => equals_ignoring_line_endings(text, policy),
+        (Some(text), Some(policy)) => is_same_policy(text, policy),
         _ => planned.is_none() && actual.is_none(),
     }
 }
 
-/// Returns whether a text equals a policy apart from line endings, which depend on the system that saved the file.
-fn equals_ignoring_line_endings(text: &str, policy: &StoredPolicy) -> bool {
-    let actual = policy.text();
-    text == actual || text.replace("\r\n", "\n") == actual.replace("\r\n", "\n")
+/// Returns whether a text equals a policy apart from its formatting, which depends on the editor that saved the file.
+fn is_same_policy(text: &str, policy: &StoredPolicy) -> bool {
+    text == policy.text() || canonical_json(text) == canonical_json(policy.text())
 }

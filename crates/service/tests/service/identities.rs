@@ -3,6 +3,7 @@
 //!
 //! A *plan* lists the accounts, users and roles that should exist, as an identity file does.
 
+mod restarts;
 mod sessions;
 
 use std::assert_matches;
@@ -51,12 +52,16 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
+        Self::with_domain_key([5; 32]).await
+    }
+
+    async fn with_domain_key(domain_key: [u8; 32]) -> Self {
         let clock = Arc::new(ManualClock(1_700_000_000_000.into()));
         let mut world = World::real();
         world.clock = clock.clone();
         world.blocking = Blocking::Inline;
         let group = one_node(&world).await;
-        let keyring = DomainKeyring::from_bytes(Zeroizing::new([5; 32]));
+        let keyring = DomainKeyring::from_bytes(Zeroizing::new(domain_key));
         let service = Service::new(group, keyring, world, Settings::default());
         let task_service = service.clone();
         let clock_task = spawn(async move { task_service.scheduler().run_clock().await });

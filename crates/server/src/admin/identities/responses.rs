@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_service::NewAccessKey;
+use keyrum_service::baseline::Baseline;
 use keyrum_state::{AccessKey, IamSettings, Organization, Stacks, State, StoredPolicy};
 use keyrum_types::{PrincipalError, PrincipalName, Region};
 use serde::{Deserialize, Serialize};
@@ -236,7 +237,7 @@ impl IdentityList {
             revision: state.identity_replication().map_or(0, |replication| replication.revision),
             accounts: accounts.collect(),
             enforces_iam: false,
-            stacks: state.stacks().clone(),
+            stacks: Vec::from_iter(state.stacks().iter().filter(|entry| !Baseline::is_entry(entry)).cloned()).into(),
             organization: state.organization().map(ListedOrganization::new),
         }
     }
@@ -297,6 +298,9 @@ pub struct ApplySummary {
     pub deleted: Vec<String>,
     /// The access keys whose secrets the node generated.
     pub access_keys: Vec<GeneratedAccessKey>,
+    /// The sentences about what a start has removed, or has left although the file lacks it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// An identity that differs from its declaration in the file.

@@ -1,0 +1,164 @@
+//! Defines the properties of the seed files' resources, from which a [`Baseline`] finds the *edits*: the properties that
+//! have changed in the files since the last start.
+//!
+//! The name of a property is stored, and shown to the user. A resource is named by its [`CanonicalName`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_service::KeySeed;
+use keyrum_service::baseline::{Baseline, Definition, ITS_DEFINITION, UpdateScope};
+
+use keyrum_state::{Identity, Role, User};
+use keyrum_types::{alias_arn, hex, key_arn};
+
+use super::canonical_name::{CanonicalName, has_generated_id, id_of};
+use super::provenance::PartKind;
+use super::regions::Regions;
+use crate::catalog::RootStack;
+use crate::description::{Description, KeySource, WantedKey, WantedState};
+
+pub(super) const DESCRIPTION: &str = "description";
+pub(super) const KEY_POLICY: &str = "key policy";
+pub(super) const ROTATION: &str = "automatic rotation";
+pub(super) const KEY_STATE: &str = "key state";
+/// Pending while an update keeps a key disabled. No file sets it.
+pub(super) const SUSPENSION: &str = "suspension";
+pub(super) const TARGET: &str = "target";
+pub(super) const NAME: &str = "name";
+pub(super) const PATH: &str = "path";
+pub(super) const UNIQUE_ID: &str = "unique ID";
+pub(super) const SESSION_DURATION: &str = "maximum session duration";
+pub(super) const TRUST_POLICY: &str = "trust policy";
+pub(super) const BOUNDARY: &str = "permissions boundary";
+pub(super) const POLICY_DOCUMENT: &str = "policy document";
+
+/// Returns the name of a top-level stack as a source.
+pub(super) fn stack_source((name, region, account): &RootStack) -> String {
+    format!("stack {name}@{region} of {account}")
+}
+
+/// Compares the files with the baseline of a cluster.
+pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: UpdateScope) -> Baseline {
+    let catalog = &description.catalog;
+    let mut given = BTreeSet::from_iter(catalog.stacks.iter().map(|stack| stack_source(&stack.root_stack)));
+    // Any stack can give a policy or a grant to another's resource.
+    let all_stacks = Vec::from_iter(given.iter().map(String::as_str)).join("\n");
+    given.extend(description.key_lists.iter().filter(|list| list.is_traceable).map(|list| list.name.clone()));
+
+    let defined = definitions(description, &all_stacks);
+    let mut baseline = Baseline::read(regions.home_state(), defined, given, scope);
+    for entry in regions.recorded().iter().filter(|entry| catalog.may_have(&entry.arn)) {
+        let resource = CanonicalName::of_arn(&entry.arn);
+        if baseline.edits(resource.as_str()).are_known() {
+            baseline.postpone(resource.as_str());
+        }
+    }
+    baseline
+}
+
+/// Returns the definition of each key, alias and identity of the files.
+fn definitions(description: &Description, all_stacks: &str) -> BTreeMap<String, Definition> {
+    let resources = description.catalog.resources();
+    let stacks =
+        BTreeMap::from_iter(resources.map(|(stack, _, it)| (CanonicalName::of_arn(&it.arn), &stack.root_stack)));
+    let lists = description.key_lists.iter();
+    let lists = BTreeMap::from_iter(lists.flat_map(|list| list.keys.iter().map(move |key| (key, &list.name))));
+
+    let mut definitions = BTreeMap::new();
+    let mut define = |name: CanonicalName, list: Option<&String>, set: &dyn Fn(&mut Definition)| {
+        let source = stacks.get(&name).map(|stack| stack_source(stack)).or_else(|| list.cloned());
+        // A managed policy from `--seed-parameter` has no file.
+        let mut definition = Definition::new(source.as_deref().unwrap_or("a seed parameter"));
+        definition.continue_with(ITS_DEFINITION);
+        set(&mut definition);
+        definitions.insert(name.as_str().to_owned(), definition);
+    };
+
+    let seeds = description.seeds_by_place();
+    for wanted_key in &description.wanted_keys {
+        let WantedKey { region, key, source, .. } = wanted_key;
+        let seed = seeds[&(region, *key)];
+        let list = lists.get(&(seed.region.clone(), *key)).copied();
+        if *source != KeySource::Assumed {
+            let name = CanonicalName::of_arn(&key_arn(region, key.account, key.id));
+            define(name, list, &|definition| define_key(wanted_key, seed, all_stacks, definition));
+        }
+        for alias in seed.aliases_in(region) {
+            let name = CanonicalName::of_arn(&alias_arn(region, key.account, alias));
+            define(name, list, &|definition| definition.set(TARGET, key.id.to_string()));
+        }
+    }
+    for (_, identity) in &description.identities {
+        define(CanonicalName::of_identity(identity), None, &|it| define_identity(identity, all_stacks, it));
+    }
+    definitions
+}
+
+/// Sets the properties of a key in one Region. Its material is none of them, because it is secret and never changes.
+fn define_key(wanted_key: &WantedKey, seed: &KeySeed, all_stacks: &str, definition: &mut Definition) {
+    let settings = seed.settings_in(&wanted_key.region);
+    definition.set(DESCRIPTION, &settings.description);
+    definition.set_policy(KEY_POLICY, wanted_key.policy.as_deref().unwrap_or_default());
+    definition.set(ROTATION, seed.rotation.map_or_default(|rotation| rotation.period.days().to_string()));
+    definition.set(KEY_STATE, (wanted_key.state == WantedState::Enabled).to_string());
+    for (name, value) in &settings.tags {
+        definition.set(PartKind::Tag.part(name), value);
+    }
+
+    definition.continue_with(all_stacks);
+    for grant in &wanted_key.grants {
+        let terms = serde_json::to_string(&grant.terms).expect("a grant has only text keys");
+        definition.set(PartKind::Grant.part(&hex(&grant.id.0)), terms);
+    }
+}
+
+fn define_identity(identity: &Identity, all_stacks: &str, definition: &mut Definition) {
+    // A generated ID follows the path and the stack's name, whose change replaces nothing.
+    definition.set(UNIQUE_ID, id_of(identity).filter(|_| !has_generated_id(identity)).unwrap_or_default());
+    match identity {
+        Identity::Policy(policy) => {
+            definition.set(NAME, &policy.name);
+            definition.set(PATH, &policy.path);
+            definition.set(DESCRIPTION, policy.description.as_deref().unwrap_or_default());
+            definition.set_policy(POLICY_DOCUMENT, policy.versions[&policy.default_version].document.text());
+        }
+        Identity::Role(role) => {
+            definition.set(SESSION_DURATION, role.session_seconds_max.to_string());
+            definition.set_policy(TRUST_POLICY, role.trust.text());
+        }
+        _ => {}
+    }
+
+    let (Identity::Role(Role { name, path, tags, policies, iam, .. })
+    | Identity::User(User { name, path, tags, policies, iam, .. })) = identity
+    else {
+        return;
+    };
+    definition.set(NAME, name);
+    definition.set(PATH, path);
+    definition.set(DESCRIPTION, iam.description.as_deref().unwrap_or_default());
+    definition.set(BOUNDARY, iam.boundary_arn.as_deref().unwrap_or_default());
+    for (name, value) in tags {
+        definition.set(PartKind::Tag.part(name), value);
+    }
+
+    definition.continue_with(all_stacks);
+    for (name, document) in policies {
+        definition.set_policy(PartKind::InlinePolicy.part(name), document.text());
+    }
+    for arn in &iam.attached {
+        definition.set(PartKind::AttachedPolicy.part(arn), "");
+    }
+}
+
+/// The unique IDs of the roles and users that this start has replaced, each with its successor's.
+#[derive(Default)]
+pub(super) struct ReplacedIds(pub(super) Vec<(String, String)>);
+
+impl ReplacedIds {
+    /// Returns a stored policy with the successors in place of the replaced principals, if it names any.
+    pub(super) fn rebind(&self, stored: &str) -> Option<String> {
+        let rebound = self.0.iter().fold(stored.to_owned(), |text, (old, new)| text.replace(old, new));
+        (rebound != stored).then_some(rebound)
+    }
+}

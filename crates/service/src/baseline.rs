@@ -1,0 +1,428 @@
+//! Finds the properties that have changed in a cluster's files since its last start.
+//!
+//! A restart must apply an edit, but must not undo what the API has changed. Comparing a file with the cluster cannot
+//! tell the two apart. The first Region therefore stores a *baseline*: a digest of each property as the files last had
+//! it. A property is *edited* if its digest differs from the baseline's, or if only one of the two has it.
+//!
+//! - A resource without a baseline, as in the data of version 1.10.0, gets one, and has no edits.
+//! - Each digest names its *source*, the files that may have set it. A missing property is an edit only if they are all
+//!   *given* to this start.
+//! - Before a start changes a property, it makes its digest *pending*, which matches nothing. The next start therefore
+//!   finishes an interrupted one, even if the edit has been reverted in between.
+//!
+//! The digests are not cryptographic, and anyone who can read the state can read them. Never define a property with a
+//! secret value.
+//!
+//! The baseline is part of the record of stacks, whose entries every release stores without interpreting them. The
+//! names of resources and properties are stored, so they must never change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use keyrum_state::{Feature, StackResource, State};
+use serde_json::Value;
+use twox_hash::XxHash3_128;
+
+use crate::ServiceError;
+use crate::log::LogClient;
+
+/// The property that every defined resource has. It is edited if the resource is removed, or put back.
+pub const DEFINITION: &str = "definition";
+
+/// The source of a property that only its resource's definition can set, whichever file has that.
+pub const ITS_DEFINITION: &str = "its definition";
+
+/// The start of the `arn` of each entry that stores a resource's digests.
+const ENTRY_PREFIX: &str = "keyrum-baseline:";
+
+/// The digest of a property that a start may have changed, but has not finished.
+const PENDING: &str = "pending";
+
+/// Which differences between the files and the cluster a start resolves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UpdateScope {
+    /// None. Edits wait for a later start.
+    Nothing,
+    /// Those of the edited properties.
+    Edits,
+    /// All, including those that the API has caused.
+    Everything,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Digest {
+    value: String,
+    /// The names of the sources, one on each line.
+    sources: Arc<str>,
+}
+
+/// The digests of one resource, by property.
+type Digests = BTreeMap<String, Digest>;
+
+/// The properties that the files give one resource.
+#[derive(Clone)]
+pub struct Definition {
+    digests: Digests,
+    sources: Arc<str>,
+}
+
+impl Definition {
+    /// Starts the definition of a resource that comes from `sources`, which has one name on each line.
+    pub fn new(sources: &str) -> Self {
+        let mut definition = Self { digests: Digests::new(), sources: sources.into() };
+        definition.set(DEFINITION, "");
+        definition
+    }
+
+    /// Changes the sources of the properties that are set from now on.
+    pub fn continue_with(&mut self, sources: &str) {
+        self.sources = sources.into();
+    }
+
+    /// Sets a property.
+    pub fn set(&mut self, property: impl Into<String>, value: impl AsRef<[u8]>) {
+        self.digests.insert(property.into(), Digest { value: hash(value.as_ref()), sources: self.sources.clone() });
+    }
+
+    /// Sets a property to a policy document, whose formatting does not count.
+    pub fn set_policy(&mut self, property: impl Into<String>, document: &str) {
+        self.set(property, canonical_json(document));
+    }
+
+    /// Sets a property to all the properties of another definition.
+    pub(crate) fn include(&mut self, property: &str, other: &Self) {
+        self.set(property, stored_form(&other.digests));
+    }
+}
+
+fn hash(value: &[u8]) -> String {
+    format!("{:016x}", XxHash3_128::oneshot(value) >> 64)
+}
+
+/// Returns JSON without its white space and with sorted members, or any other text unchanged.
+pub(crate) fn canonical_json(text: &str) -> String {
+    let Ok(mut value) = serde_json::from_str::<Value>(text) else {
+        return text.to_owned();
+    };
+    value.sort_all_objects();
+    value.to_string()
+}
+
+/// The edits of one resource.
+#[derive(Clone)]
+pub struct Edits {
+    scope: UpdateScope,
+    /// The edited properties, or `None` if the resource has no baseline.
+    properties: Option<BTreeSet<String>>,
+}
+
+impl Edits {
+    /// Returns the edits of a resource without a baseline.
+    pub fn unknown(scope: UpdateScope) -> Self {
+        Self { scope, properties: None }
+    }
+
+    /// Returns whether the resource has a baseline.
+    pub fn are_known(&self) -> bool {
+        self.properties.is_some()
+    }
+
+    /// Makes a property count as edited, because it must follow another edit.
+    pub fn add(&mut self, property: &str) {
+        self.properties.get_or_insert_default().insert(property.to_owned());
+    }
+
+    /// Returns whether a property is edited, whether or not this start applies that.
+    pub fn contains(&self, property: &str) -> bool {
+        self.properties.as_ref().is_some_and(|all| all.contains(property))
+    }
+
+    /// Returns whether a property is edited, and this start applies edits.
+    pub fn has(&self, property: &str) -> bool {
+        self.scope != UpdateScope::Nothing && self.contains(property)
+    }
+
+    /// Returns whether any property is edited, and this start applies edits.
+    pub fn has_any(&self) -> bool {
+        self.scope != UpdateScope::Nothing && self.properties.as_ref().is_some_and(|all| !all.is_empty())
+    }
+
+    /// Returns whether this start gives a property the value in the files.
+    pub fn applies(&self, property: &str) -> bool {
+        self.scope == UpdateScope::Everything || self.has(property)
+    }
+}
+
+/// The stored baseline, compared with the files of one start.
+pub struct Baseline {
+    scope: UpdateScope,
+    /// The digests as this start found them, by resource.
+    earlier: BTreeMap<String, Digests>,
+    /// The digests that this start has stored since.
+    written: BTreeMap<String, Digests>,
+    defined: BTreeMap<String, Definition>,
+    given: BTreeSet<String>,
+    /// The resources whose digests this start leaves as they are.
+    postponed: BTreeSet<String>,
+}
+
+impl Baseline {
+    /// Reads the baseline in the first Region's state. `defined` has the resources of the files, and `given` the names
+    /// of their sources.
+    pub fn read(
+        state: &State,
+        defined: BTreeMap<String, Definition>,
+        given: BTreeSet<String>,
+        scope: UpdateScope,
+    ) -> Self {
+        let earlier = state.stacks().iter().filter_map(parse_entry).collect();
+        Self { scope, earlier, written: BTreeMap::new(), defined, given, postponed: BTreeSet::new() }
+    }
+
+    /// Returns whether an entry of the record of stacks belongs to the baseline.
+    pub fn is_entry(entry: &StackResource) -> bool {
+        entry.arn.starts_with(ENTRY_PREFIX)
+    }
+
+    /// Returns which differences this start resolves.
+    pub fn scope(&self) -> UpdateScope {
+        self.scope
+    }
+
+    /// Returns whether this start has all the sources of one of a resource's properties.
+    fn is_given(&self, resource: &str, digest: &Digest) -> bool {
+        if *digest.sources == *ITS_DEFINITION {
+            return self.defined.contains_key(resource);
+        }
+        digest.sources.lines().all(|source| self.given.contains(source))
+    }
+
+    /// Returns the edits of a resource.
+    pub fn edits(&self, resource: &str) -> Edits {
+        let Some(earlier) = self.earlier.get(resource).filter(|_| !self.postponed.contains(resource)) else {
+            return Edits::unknown(self.scope);
+        };
+        let none = Digests::new();
+        let defined = self.defined.get(resource).map_or(&none, |definition| &definition.digests);
+
+        let changed = defined.iter().filter(|(name, new)| earlier.get(*name).is_none_or(|old| old.value != new.value));
+        let removed = earlier.iter().filter(|(name, old)| !defined.contains_key(*name) && self.is_given(resource, old));
+        Edits { scope: self.scope, properties: Some(changed.chain(removed).map(|(name, _)| name.clone()).collect()) }
+    }
+
+    /// Returns whether this start applies any edit.
+    pub fn has_edits(&self) -> bool {
+        self.earlier.keys().any(|resource| self.edits(resource).has_any())
+    }
+
+    /// Returns the sources that defined a resource at the last start, one on each line, unless none did.
+    pub fn earlier_sources(&self, resource: &str) -> Option<&str> {
+        Some(&self.earlier.get(resource)?.get(DEFINITION)?.sources)
+    }
+
+    /// Returns whether a property had a value at the last start, or was being changed.
+    pub fn had(&self, resource: &str, property: &str, value: &str) -> bool {
+        let earlier = self.earlier.get(resource).and_then(|digests| digests.get(property));
+        earlier.is_some_and(|digest| digest.value == PENDING || digest.value == hash(value.as_bytes()))
+    }
+
+    /// Returns whether a property has a value in this start's files.
+    pub(crate) fn has(&self, resource: &str, property: &str, value: &str) -> bool {
+        let defined = self.defined.get(resource).and_then(|definition| definition.digests.get(property));
+        defined.is_some_and(|digest| digest.value == hash(value.as_bytes()))
+    }
+
+    /// Returns whether this start's files define a resource.
+    pub fn defines(&self, resource: &str) -> bool {
+        self.defined.contains_key(resource)
+    }
+
+    /// Returns whether an earlier start has removed a resource from the files.
+    pub fn was_removed(&self, resource: &str) -> bool {
+        self.earlier.contains_key(resource) && self.earlier_sources(resource).is_none()
+    }
+
+    /// Returns whether the last start's files defined a resource, and this start's do not.
+    pub fn is_undefined(&self, resource: &str) -> bool {
+        self.earlier_sources(resource).is_some() && !self.defined.contains_key(resource)
+    }
+
+    /// Returns the resources that are [undefined](Self::is_undefined), each with its earlier sources.
+    pub fn undefined(&self) -> impl Iterator<Item = (&str, &str)> {
+        let resources = self.earlier.keys().filter(|resource| !self.defined.contains_key(*resource));
+        resources.filter_map(|resource| Some((resource.as_str(), self.earlier_sources(resource)?)))
+    }
+
+    /// Leaves the edits of a resource to a later start.
+    pub fn postpone(&mut self, resource: &str) {
+        self.postponed.insert(resource.to_owned());
+    }
+
+    /// Stores the digests of the new resources, and makes those of the edits pending. Call this before the first change.
+    /// `further` has other properties that this start changes, each with its resource.
+    pub async fn begin(&mut self, log: &LogClient, further: &[(String, String)]) -> Result<(), ServiceError> {
+        let pending = self.pending(further);
+        self.store(log, pending).await
+    }
+
+    /// Stores the digests of the files. Call this after the last change.
+    pub async fn finish(&mut self, log: &LogClient) -> Result<(), ServiceError> {
+        let finished = self.finished();
+        self.store(log, finished).await
+    }
+
+    fn stored(&self, resource: &str) -> Option<&Digests> {
+        self.written.get(resource).or_else(|| self.earlier.get(resource))
+    }
+
+    /// Returns the resources that this start may store.
+    fn resources(&self) -> impl Iterator<Item = &String> {
+        let all = BTreeSet::from_iter(self.earlier.keys().chain(self.defined.keys()));
+        all.into_iter().filter(|resource| !self.postponed.contains(*resource))
+    }
+
+    /// Returns the digests to store before the first change.
+    fn pending(&self, further: &[(String, String)]) -> BTreeMap<String, Digests> {
+        let mut changing = BTreeMap::<_, Vec<_>>::new();
+        for (resource, property) in further {
+            changing.entry(resource).or_default().push(property.clone());
+        }
+
+        let mut all = BTreeMap::new();
+        for resource in self.resources() {
+            let defined = self.defined.get(resource).map(|definition| &definition.digests);
+            let mut digests = self.stored(resource).or(defined).cloned().unwrap_or_default();
+            let edits = self.edits(resource);
+            let edited = edits.properties.iter().flatten().filter(|property| edits.has(property));
+
+            for property in edited.chain(changing.get(resource).into_iter().flatten()) {
+                let defining = defined.and_then(|defined| defined.get(property).or_else(|| defined.get(DEFINITION)));
+                if let Some(sources) = defining.or_else(|| digests.get(property)).map(|it| it.sources.clone()) {
+                    digests.insert(property.clone(), Digest { value: PENDING.to_owned(), sources });
+                }
+            }
+            all.insert(resource.clone(), digests);
+        }
+        all
+    }
+
+    /// Returns the digests to store after the last change. A removed resource keeps an entry without any, so that
+    /// putting it back is an edit.
+    fn finished(&self) -> BTreeMap<String, Digests> {
+        let mut all = BTreeMap::new();
+        for resource in self.resources() {
+            let defined = self.defined.get(resource).map(|definition| definition.digests.clone());
+            let mut digests = self.earlier.get(resource).cloned().unwrap_or_default();
+            match self.scope {
+                UpdateScope::Nothing if self.earlier.contains_key(resource) => continue,
+                UpdateScope::Everything if defined.is_some() => digests.clear(),
+                _ => digests.retain(|_, digest| !self.is_given(resource, digest)),
+            }
+            digests.extend(defined.unwrap_or_default());
+            all.insert(resource.clone(), digests);
+        }
+        all
+    }
+
+    async fn store(&mut self, log: &LogClient, mut all: BTreeMap<String, Digests>) -> Result<(), ServiceError> {
+        // A Region that an old node still holds back has no record.
+        if !log.has_feature(Feature::Stacks) {
+            return Ok(());
+        }
+        all.retain(|resource, digests| self.stored(resource) != Some(&*digests));
+        let entries = all.iter().map(|(resource, digests)| entry_of(resource, digests));
+        log.record_stack_entries(entries.map(|entry| (entry.arn.clone(), Some(entry))).collect()).await?;
+        self.written.append(&mut all);
+        Ok(())
+    }
+}
+
+/// The stored form of a resource's digests: their values by property, grouped by their sources.
+type StoredDigests = BTreeMap<String, BTreeMap<String, String>>;
+
+fn stored_form(digests: &Digests) -> String {
+    let mut stored = StoredDigests::new();
+    for (property, Digest { value, sources }) in digests {
+        stored.entry(sources.to_string()).or_default().insert(property.clone(), value.clone());
+    }
+    serde_json::to_string(&stored).expect("all keys are text")
+}
+
+fn entry_of(resource: &str, digests: &Digests) -> StackResource {
+    let parts = [stored_form(digests)].into();
+    StackResource { arn: format!("{ENTRY_PREFIX}{resource}"), parts, ..StackResource::default() }
+}
+
+/// Returns the resource and the digests of an entry, unless it is of another kind.
+fn parse_entry(entry: &StackResource) -> Option<(String, Digests)> {
+    let resource = entry.arn.strip_prefix(ENTRY_PREFIX)?;
+    let stored: StoredDigests = serde_json::from_str(entry.parts.first()?).ok()?;
+
+    let mut digests = Digests::new();
+    for (sources, values) in stored {
+        let sources = Arc::<str>::from(sources);
+        digests.extend(values.into_iter().map(|(name, value)| (name, Digest { value, sources: sources.clone() })));
+    }
+    Some((resource.to_owned(), digests))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a start on `stored` whose only file, `source`, has the resource `r` with properties such as `a=1`.
+    fn start(stored: &BTreeMap<String, Digests>, source: &str, properties: &str, scope: UpdateScope) -> Baseline {
+        let mut definition = Definition::new(source);
+        for (name, value) in properties.split(' ').filter_map(|property| property.split_once('=')) {
+            definition.set_policy(name, value);
+        }
+        Baseline {
+            scope,
+            earlier: stored.iter().filter_map(|(name, digests)| parse_entry(&entry_of(name, digests))).collect(),
+            written: BTreeMap::new(),
+            defined: [("r".to_owned(), definition)].into(),
+            given: [source.to_owned()].into(),
+            postponed: BTreeSet::new(),
+        }
+    }
+
+    /// Returns which of the properties `a` to `d` such a start applies.
+    fn applied(stored: &BTreeMap<String, Digests>, source: &str, properties: &str) -> String {
+        let edits = start(stored, source, properties, UpdateScope::Edits).edits("r");
+        ["a", "b", "c", "d"].into_iter().filter(|property| edits.applies(property)).collect()
+    }
+
+    fn first_baseline(properties: &str) -> BTreeMap<String, Digests> {
+        start(&BTreeMap::new(), "file", properties, UpdateScope::Edits).finished()
+    }
+
+    /// Catches an edit that is missed, and an unchanged, reformatted or never recorded property that counts as one.
+    #[test]
+    fn only_changed_properties_are_edits() {
+        assert_eq!(applied(&BTreeMap::new(), "file", "a=1"), "");
+        let stored = first_baseline(r#"a={"x":1,"y":2} b=1 c=1"#);
+        assert_eq!(applied(&stored, "file", "a={\"y\":2,\r\n\"x\":1} b=2 d=1"), "bcd");
+    }
+
+    /// Catches a removal although the property's file is not given, and one that is lost once it is given again.
+    #[test]
+    fn a_file_that_is_not_given_removes_nothing() {
+        let stored = first_baseline("a=1 b=1");
+        assert_eq!(applied(&stored, "other", "a=2"), "a");
+        let stored = start(&stored, "other", "a=2", UpdateScope::Edits).finished();
+        assert_eq!(applied(&stored, "other", "a=2"), "");
+        assert_eq!(applied(&stored, "file", "a=2"), "b");
+    }
+
+    /// Catches a half-applied edit that stays because the file was reverted, and a change that the next start forgets.
+    #[test]
+    fn an_interrupted_start_leaves_its_changes_pending() {
+        let interrupted = start(&first_baseline("a=1 b=1"), "file", "a=2 b=1 c=1", UpdateScope::Edits);
+        let stored = interrupted.pending(&[("r".to_owned(), "d".to_owned())]);
+        assert_eq!(applied(&stored, "file", "a=1 b=1"), "acd");
+        assert!(start(&stored, "file", "a=1 b=1", UpdateScope::Nothing).finished().is_empty());
+
+        let stored = start(&stored, "file", "a=1 b=1", UpdateScope::Edits).finished();
+        assert_eq!(applied(&stored, "file", "a=1 b=1"), "");
+    }
+}

@@ -1,0 +1,201 @@
+//! Tests what a start applies from an edited identity file.
+
+use keyrum_service::IdentityFileStart;
+use keyrum_state::{ControlPolicy, User};
+
+use super::*;
+
+const NEW_KEY: &str = "AKIANEW0000000000001";
+const ALLOW_KMS: &str = r#"{"Statement":{"Effect":"Allow","Action":"kms:*","Resource":"*"}}"#;
+
+const START: IdentityFileStart<'_> = IdentityFileStart { file_name: "a.toml", node: None, applies_edits: true };
+
+impl Fixture {
+    async fn start(&self, plan: &[AccountPlan], start: IdentityFileStart<'_>) -> IdentityReport {
+        let loaded = self.service.identities().load_identities(plan, None, &start).await;
+        loaded.map_err(|error| error.to_string()).unwrap()
+    }
+
+    fn user(&self, name: &str) -> Option<User> {
+        self.service.group().state().user(account(), name).cloned()
+    }
+
+    /// Returns whether an access key is active, or `None` if it does not exist.
+    fn is_active(&self, id: &str) -> Option<bool> {
+        self.service.group().state().access_key(id).map(|(key, ..)| key.active)
+    }
+}
+
+/// Returns the plan in which `ada` has another access key, and `bob` is gone.
+fn edited_plan() -> Vec<AccountPlan> {
+    let mut plan = plan();
+    plan[0].users = vec![user("ada", NEW_KEY)];
+    plan
+}
+
+fn ada() -> IdentityName {
+    IdentityName::User(account(), "ada".to_owned())
+}
+
+/// Catches an access key or a user that still works after it was removed from the file, or that cannot be put back.
+#[tokio::test(start_paused = true)]
+async fn a_start_removes_what_left_the_file() {
+    let fixture = Fixture::new().await;
+    fixture.start(&plan(), START).await;
+
+    fixture.start(&edited_plan(), START).await;
+    assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY), fixture.user("bob")), (None, Some(true), None));
+
+    let report = fixture.start(&plan(), START).await;
+    assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY)), (Some(true), None));
+    assert_eq!((names(&report.created).len(), report.replaced, report.unchanged), (1, vec![ada()], 2));
+    fixture.shutdown().await;
+}
+
+/// Catches a revocation that is undone by an edit of another property, by a new secret, or by renaming a user.
+#[tokio::test(start_paused = true)]
+async fn an_edit_undoes_no_revocation() {
+    let fixture = Fixture::new().await;
+    let identities = fixture.service.identities();
+    fixture.start(&plan(), START).await;
+    identities.set_access_key_active(ADA, false).await.unwrap();
+    identities.put_identity_policy(&ada(), "assume", None).await.unwrap();
+    identities.delete_identity(&IdentityName::User(account(), "bob".to_owned())).await.unwrap();
+
+    let mut plan = plan();
+    for user in &mut plan[0].users {
+        user.policies.insert("kms".to_owned(), ALLOW_KMS.to_owned());
+        user.policies.entry("assume".to_owned()).and_modify(|text| *text = text.replace(',', ",\r\n  "));
+        user.access_keys[0].secret = Some(Zeroizing::new("another".to_owned()));
+    }
+    let report = fixture.start(&plan, START).await;
+    assert_eq!(Vec::from_iter(fixture.user("ada").unwrap().policies.into_keys()), ["kms"]);
+    assert_eq!((fixture.is_active(ADA), fixture.user("bob")), (Some(false), None));
+    assert_eq!(report.differing, [(ada(), vec!["policies", "access_keys"])]);
+
+    plan[0].users[0].name = "eve".to_owned();
+    plan[0].users[1].name = "rob".to_owned();
+    fixture.start(&plan, START).await;
+    assert_eq!((fixture.is_active(ADA), fixture.user("ada")), (Some(false), None));
+    assert!(fixture.user("rob").unwrap().access_keys.is_empty());
+    fixture.shutdown().await;
+}
+
+/// Catches an access key that comes back because `identity apply` had created it before the start saw the edit.
+#[tokio::test(start_paused = true)]
+async fn an_applied_key_stays_deleted() {
+    let fixture = Fixture::new().await;
+    fixture.start(&plan(), START).await;
+    fixture.apply(&edited_plan(), REPLACE).await;
+    fixture.service.identities().delete_access_key(NEW_KEY).await.unwrap();
+
+    fixture.start(&edited_plan(), START).await;
+    assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY)), (None, None));
+    fixture.shutdown().await;
+}
+
+/// Catches a first start on the data of version 1.10.0 that changes anything, hides a key that the file has dropped, or
+/// does not prepare for the next edit.
+#[tokio::test(start_paused = true)]
+async fn data_without_a_baseline_only_gets_one() {
+    let fixture = Fixture::new().await;
+    fixture.apply(&plan(), KEEP_EXISTING).await;
+
+    let mut plan = edited_plan();
+    for _ in 0..2 {
+        let report = fixture.start(&plan, START).await;
+        assert!(report.changed().is_empty() && report.notes[0].contains(ADA), "{:?}", report.notes);
+    }
+    plan[0].users[0].policies.clear();
+    fixture.start(&plan, START).await;
+    assert!(fixture.user("ada").unwrap().policies.is_empty());
+    fixture.shutdown().await;
+}
+
+/// Catches a removal by another file or by a start that applies no edits, and an edit that such a start loses.
+#[tokio::test(start_paused = true)]
+async fn an_edit_waits_for_a_start_that_may_apply_it() {
+    let fixture = Fixture::new().await;
+    fixture.start(&plan(), START).await;
+
+    fixture.start(&[], IdentityFileStart { file_name: "b.toml", ..START }).await;
+    let report = fixture.start(&edited_plan(), IdentityFileStart { applies_edits: false, ..START }).await;
+    assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY), report.notes.len()), (Some(true), None, 2));
+
+    fixture.start(&edited_plan(), START).await;
+    assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY)), (None, Some(true)));
+    fixture.shutdown().await;
+}
+
+/// Catches a standalone node whose stale copy of the file brings back an access key.
+#[tokio::test(start_paused = true)]
+async fn a_stale_copy_is_no_edit() {
+    let fixture = Fixture::new().await;
+    let on = |node| IdentityFileStart { node: Some(node), ..START };
+    for (plan, node) in [(plan(), "1"), (plan(), "2"), (edited_plan(), "1"), (plan(), "2"), (plan(), "3")] {
+        fixture.start(&plan, on(node)).await;
+    }
+    assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY), fixture.user("bob")), (None, Some(true), None));
+    fixture.shutdown().await;
+}
+
+/// Catches a rejected edit that is applied in part.
+#[tokio::test(start_paused = true)]
+async fn a_rejected_edit_changes_nothing() {
+    let fixture = Fixture::new().await;
+    fixture.start(&plan(), START).await;
+
+    let mut plan = edited_plan();
+    plan[0].roles[0].path = "no slashes".to_owned();
+    let rejected = fixture.service.identities().load_identities(&plan, None, &START).await.err();
+    assert_matches!(rejected, Some(IdentityError::PlanRejected(_)));
+    assert_eq!(fixture.is_active(ADA), Some(true));
+    fixture.shutdown().await;
+}
+
+/// Catches an edit of the organization that is ignored, or that drops a policy which `identity apply` has added.
+#[tokio::test(start_paused = true)]
+async fn an_organization_is_edited_by_policy() {
+    let organization = |names: &[&str]| {
+        let mut organization = Organization {
+            id: "o-a".to_owned(),
+            root: "r-a".to_owned(),
+            management_account: account(),
+            members: [(account(), Some(Vec::new()))].into(),
+            policies: Vec::new(),
+            attachments: BTreeMap::new(),
+            restricted_targets: [].into(),
+        };
+        for name in names.iter().map(ToString::to_string) {
+            let (kind, document) = (keyrum_authz::ControlKind::Service, ALLOW_KMS.replace("Allow", "Deny").into());
+            organization.add_policy(ControlPolicy { kind, arn: name.clone(), name, document }, ["r-a".to_owned()]);
+        }
+        organization
+    };
+    let fixture = Fixture::new().await;
+    let identities = fixture.service.identities();
+    let stored = || fixture.service.group().state().organization().cloned();
+
+    assert!(identities.load_identities(&[], Some(&organization(&["old"])), &START).await.is_ok());
+    assert!(identities.apply_identities(&[], Some(&organization(&["old", "own"])), REPLACE).await.is_ok());
+    assert!(identities.load_identities(&[], Some(&organization(&["new"])), &START).await.is_ok());
+    assert_eq!(stored(), Some(organization(&["new", "own"])));
+
+    fixture.start(&[], START).await;
+    assert_eq!(stored(), None);
+    fixture.shutdown().await;
+}
+
+/// Catches a digest from which anyone who has the state, but not the domain key, could test a guess of a secret.
+#[tokio::test(start_paused = true)]
+async fn the_digest_of_a_secret_depends_on_the_domain_key() {
+    let mut baselines = Vec::new();
+    for domain_key in [5, 5, 6] {
+        let fixture = Fixture::with_domain_key([domain_key; 32]).await;
+        fixture.start(&plan(), START).await;
+        baselines.push(Vec::from(fixture.service.group().state().stacks().clone()));
+        fixture.shutdown().await;
+    }
+    assert!(baselines[0] == baselines[1] && baselines[1] != baselines[2]);
+    assert!(!format!("{baselines:?}").contains("secret of"));
+}
