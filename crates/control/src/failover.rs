@@ -9,8 +9,8 @@ use keyrum_endpoint::api_faults::CallFilter;
 use keyrum_endpoint::forward::Marker;
 use keyrum_failover::{CheckError, Cluster, RecordedCalls, Unreachable};
 pub use keyrum_failover::{
-    DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, Place, Report, Request, Source,
-    Status, UnknownValue,
+    DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PREDICTED_POLICIES, Place, Report,
+    Request, Source, Status, UnknownValue,
 };
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::faults::{Fault, FaultScope};

@@ -11,9 +11,6 @@ use crate::selection::Selection;
 use crate::site::label;
 use crate::text::full_list;
 
-pub(crate) const PREDICTED_POLICIES: &str =
-    "A plan does not show what functions or dynamic blocks add to a policy. Check a fresh plan after the apply.";
-
 /// A flag with which the user accepts failures.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Flag {

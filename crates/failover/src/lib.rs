@@ -46,6 +46,7 @@ mod notes;
 mod operations;
 mod origins;
 mod outage_check;
+mod outside_accounts;
 mod placeholders;
 mod policy_names;
 mod probe;
@@ -73,7 +74,10 @@ use keyrum_server::client_context::ClientCondition;
 use keyrum_state::{Stacks, State};
 use keyrum_types::{Region, UnixMillis};
 
-pub use notes::{DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, Source, UnknownValue};
+pub use notes::{
+    DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PREDICTED_POLICIES, Source,
+    UnknownValue,
+};
 pub use probe::Probe;
 pub use recorded::RecordedCalls;
 pub use report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Status, Unreachable};
@@ -121,7 +125,6 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let mut listed = Vec::new();
     let loaded = stacks.iter().filter(|entry| !Note::is_entry(entry) && !entry.logical_id.is_empty());
     let mut resources = Vec::from_iter(loaded.flat_map(|entry| [&entry.logical_id, &entry.arn]));
-    let mut caveat = None;
     for note in &loader_notes {
         match note {
             Note::Gap(gap) | Note::EmptyFile(gap) => loaded_gaps.push(gap.clone()),
@@ -131,9 +134,12 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
                 resources.push(&copy.resource);
             }
             Note::PossibleGap { name } => resources.push(name),
-            Note::ListedPolicies(policies) => listed.push(policies),
-            Note::PredictedPolicies => caveat = Some(footnotes::PREDICTED_POLICIES.to_owned()),
-            Note::Origin(_) | Note::InventedKeyId { .. } | Note::UndefinedKey(_) | Note::GuessedAccount(_) => {}
+            Note::ListedPolicies(policies) => listed.push((policies, listed_policies::gap(policies, stacks))),
+            Note::Origin(_)
+            | Note::InventedKeyId { .. }
+            | Note::UndefinedKey(_)
+            | Note::GuessedAccount(_)
+            | Note::PredictedPolicies => {}
         }
     }
     loaded_gaps.extend(holder_paths::resolve(&cluster.states, &mut detached));
@@ -154,9 +160,11 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
 
     loaded_gaps.extend(guessed_accounts::gaps(&loader_notes, &sites));
     loaded_gaps.extend(control_policies::gaps(&sites));
+    loaded_gaps.extend(outside_accounts::gaps(&cluster.states));
     let gaps = Gaps::new(&loaded_gaps);
     // A policy does not show that a key exists, so an undefined key excuses no failure of the others.
-    let all_gaps = [loaded_gaps.clone(), gaps::of_undefined_keys(&loader_notes, &cluster.states)].concat();
+    let mut all_gaps = [loaded_gaps.clone(), gaps::of_undefined_keys(&loader_notes, &cluster.states)].concat();
+    all_gaps.extend(listed.iter().map(|(_, gap)| gap.clone()));
     let selection = Selection::resolve(request, &sites, &cluster.calls, &all_gaps, &resources)
         .map_err(|error| error.mentioning(&cluster.unreachable))?;
 
@@ -205,9 +213,6 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     }
 
     // Build the report. `conclude` replaces the placeholders in `result` and `text`.
-    if notes.deferred.is_empty() {
-        notes.sentences.extend(caveat);
-    }
     notes.sentences.extend(cluster.calls.gap.clone());
     notes.warn_about_closed_gaps(&selection);
     let needed_but_down = cluster.unreachable.iter().filter(|down| unusable.contains(&down.region));

@@ -1,49 +1,65 @@
-//! Warns about a role that passes only through a policy that may no longer exist.
+//! Finds a role that passes only through a policy that may no longer exist.
 //!
 //! After an apply has destroyed an `aws_iam_role_policy` or an attachment, the state's role lists that policy until the
-//! next refresh. The policy may just as well belong to another root module, so it stays loaded, and no status changes.
-//! This module repeats the check for such roles without the policy, and warns if they then fail.
+//! next refresh. The policy may just as well belong to another root module, so it stays loaded.
+//! This module repeats the check for such roles without the policy. If they then fail, the policy is a gap.
 
-use keyrum_state::{Identity, State};
+use keyrum_state::{Identity, Stacks, State};
 use keyrum_types::PrincipalName;
+use keyrum_types::text::shell_quote;
 
 use crate::findings::{Diagnosis, Fix, without_key};
 use crate::kind::Kind;
-use crate::notes::ListedPolicies;
+use crate::notes::{Gap, GapKind, ListedPolicies};
 use crate::outage_check::OutageCheck;
 use crate::report::{Cause, Finding, Outage, Place, Status};
 use crate::site::{Actor, label};
 use crate::text::full_list;
 
-/// A role, with the listed policies that it is checked without.
-type Removal<'a> = (&'a Actor, &'a [&'a String]);
+/// A role, with the listed policies that it is checked without, and its gap.
+type Removal<'a> = (&'a Actor, &'a [&'a String], &'a Gap);
 
-/// Adds a warning for each role that has no finding, but would have one without a listed policy.
-pub(crate) fn examine(listed: &[&ListedPolicies], check: &OutageCheck<'_>, outage: &mut Outage) {
-    let roles = Vec::from_iter(listed.iter().filter_map(|ListedPolicies { role, policies }| {
+/// Returns the gap that a role has if it depends on a listed policy. Its name is the role's Terraform address.
+pub(crate) fn gap(listed: &ListedPolicies, stacks: &Stacks) -> Gap {
+    let address = stacks.get(&listed.role).map(|entry| &entry.logical_id).filter(|address| !address.is_empty());
+    let reason = "A role lists removed policies until the next refresh";
+    Gap::new(address.unwrap_or(&listed.role), GapKind::Permissions, reason)
+}
+
+/// Adds a finding for each role that has none, but would have one without a listed policy.
+pub(crate) fn examine(listed: &[(&ListedPolicies, Gap)], check: &OutageCheck<'_>, outage: &mut Outage) {
+    let open = listed.iter().filter(|(_, gap)| !check.selection.accepts_gap(gap));
+    let roles = Vec::from_iter(open.filter_map(|(ListedPolicies { role, policies }, gap)| {
         let actor = check.lost.actor(role, PrincipalName::split_account(role)?.0);
         let has_rules = |name: &&String| {
             actor.rules.iter().any(|rule| rule.place.policy.as_ref().unwrap_or(&rule.place.arn) == *name)
         };
         let policies = Vec::from_iter(policies.iter().filter(has_rules));
-        finding_about(&actor, &outage.findings).is_none().then_some((actor, policies))
+        finding_about(&actor, &outage.findings).is_none().then_some((actor, policies, gap))
     }));
 
     // Each round removes one policy of every role.
-    let mut warnings = Vec::new();
-    for round in 0..roles.iter().map(|(_, policies)| policies.len()).max().unwrap_or(0) {
-        let removals = roles.iter().filter_map(|(actor, policies)| Some((&**actor, policies.get(round..=round)?)));
-        warnings.extend(check_without(&Vec::from_iter(removals), check));
+    let mut doubts = Vec::new();
+    for round in 0..roles.iter().map(|(_, policies, _)| policies.len()).max().unwrap_or(0) {
+        let removals =
+            roles.iter().filter_map(|(actor, policies, gap)| Some((&**actor, policies.get(round..=round)?, *gap)));
+        doubts.extend(check_without(&Vec::from_iter(removals), check));
     }
 
     // Two destroyed policies may cover for each other.
-    let rest = roles.iter().filter(|(actor, policies)| policies.len() > 1 && finding_about(actor, &warnings).is_none());
-    let removals = Vec::from_iter(rest.map(|(actor, policies)| (&**actor, policies.as_slice())));
-    warnings.extend(check_without(&removals, check));
-    outage.warnings.append(&mut warnings);
+    let rest =
+        roles.iter().filter(|(actor, policies, _)| policies.len() > 1 && finding_about(actor, &doubts).is_none());
+    let removals = Vec::from_iter(rest.map(|(actor, policies, gap)| (&**actor, policies.as_slice(), *gap)));
+    doubts.extend(check_without(&removals, check));
+
+    for finding in doubts {
+        let affected = outage.keys.iter_mut().filter(|key| finding.keys.contains(&key.arn));
+        affected.for_each(|key| key.findings.push(outage.findings.len()));
+        outage.findings.push(finding);
+    }
 }
 
-/// Returns the warnings about the roles that fail after the removals.
+/// Returns the doubts about the roles that fail after the removals.
 fn check_without(removals: &[Removal<'_>], check: &OutageCheck<'_>) -> Vec<Finding> {
     if removals.is_empty() {
         return Vec::new();
@@ -51,18 +67,15 @@ fn check_without(removals: &[Removal<'_>], check: &OutageCheck<'_>) -> Vec<Findi
 
     let states = Vec::from_iter(check.survivors.iter().chain([&check.lost]).map(|site| without(site.state, removals)));
     let sites = Vec::from_iter(states.iter().map(|state| check.lost.of_state(state)));
-    let selection = check.selection.narrowed_to(removals.iter().map(|(actor, _)| &actor.name));
+    let selection = check.selection.narrowed_to(removals.iter().map(|(actor, ..)| &actor.name));
     let outage = selection.and_then(|selection| check.repeat_in(&sites, check.placeholders, &selection));
     let findings = outage.map_or_default(|outage| outage.findings);
-    removals
-        .iter()
-        .filter_map(|&(actor, policies)| warning(actor, policies, finding_about(actor, &findings)?))
-        .collect()
+    removals.iter().filter_map(|&removal| doubt(removal, finding_about(removal.0, &findings)?)).collect()
 }
 
 fn without(state: &State, removals: &[Removal<'_>]) -> State {
     let mut state = state.clone();
-    for (actor, policies) in removals {
+    for (actor, policies, _) in removals {
         let identity = state.identity(&actor.caller.identity_name()).map(|record| record.identity.clone());
         if let Some(Identity::Role(mut role)) = identity {
             role.policies.retain(|name, _| !policies.contains(&name));
@@ -81,7 +94,7 @@ fn finding_about<'f>(actor: &Actor, findings: &'f [Finding]) -> Option<&'f Findi
         .find(|finding| finding.cause.is_about_access() && finding.principals.iter().any(|name| labels.contains(name)))
 }
 
-fn warning(actor: &Actor, policies: &[&String], failure: &Finding) -> Option<Finding> {
+fn doubt((actor, policies, gap): Removal<'_>, failure: &Finding) -> Option<Finding> {
     let role = actor.label(actor.caller.account);
     let noun = if policies.len() == 1 { "policy" } else { "policies" };
     let diagnosis = Diagnosis {
@@ -91,11 +104,15 @@ fn warning(actor: &Actor, policies: &[&String], failure: &Finding) -> Option<Fin
         place: Some(Place::of(&actor.name)),
         problem: Some(format!("{role} passes only through the {noun} {}", full_list(policies.iter().copied()))),
         reason: format!("No resource gives it the {noun}, and a role lists removed policies until the next refresh."),
-        fix: Fix::Text("Check a fresh plan instead of the state.".to_owned()),
+        fix: Fix::Text(format!(
+            "Check a fresh plan instead of the state. Or confirm the {noun}, and then use --accept-gap {}.",
+            shell_quote(&gap.name)
+        )),
     };
     Some(Finding {
         status: Status::Unchecked,
         keys: failure.keys.clone(),
+        resource: Some(gap.name.clone()),
         principals: vec![role],
         operations: failure.operations.clone(),
         ..without_key(diagnosis, None).pop()?

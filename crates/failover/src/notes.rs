@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 /// The start of the name of a note's entry.
 const ENTRY_PREFIX: &str = "note:";
 
+/// The reason of the gap of a plan whose policies may differ after its apply.
+pub const PREDICTED_POLICIES: &str = "the plan does not show what functions or dynamic blocks add to its policies";
+
 /// One fact about the loaded files.
 ///
 /// Stored: the JSON names are the format.
@@ -47,7 +50,7 @@ pub enum Note {
     },
     /// A service copies data to another Region.
     DataCopy(DataCopy),
-    /// A plan's policies may differ after its apply, in a way that the plan cannot show. This is no gap.
+    /// The form in which 1.10.0 stored the gap [`PREDICTED_POLICIES`]. [`Note::of_entry`] returns that gap instead.
     PredictedPolicies,
     /// A state's role lists policies that its last apply may have destroyed.
     ListedPolicies(ListedPolicies),
@@ -254,10 +257,17 @@ impl Note {
     /// Returns the note that an entry stores. One that only a later version can read becomes a gap.
     pub fn of_entry(entry: &StackResource) -> Self {
         let note = entry.parts.first().and_then(|json| serde_json::from_str(json).ok());
-        note.unwrap_or_else(|| {
-            let reason = format!("A later version of Keyrum loaded {}, and left a note about it", entry.stack);
-            Self::Gap(Gap::new(&entry.stack, GapKind::Permissions, reason))
-        })
+        let gap = |reason| Gap::new(&entry.stack, GapKind::Permissions, reason);
+        match note {
+            Some(Self::PredictedPolicies) => {
+                let gap = gap(format!("{}: {PREDICTED_POLICIES}", entry.stack));
+                Self::Gap(Gap { cause: GapCause::KnownAfterApply, ..gap })
+            }
+            Some(note) => note,
+            None => {
+                Self::Gap(gap(format!("A later version of Keyrum loaded {}, and left a note about it", entry.stack)))
+            }
+        }
     }
 
     /// Returns the notes in a stack record.

@@ -43,8 +43,8 @@ pub struct Deployment {
     #[arg(long = "seed-file", value_name = "FILE", help_heading = DEPLOYMENT,
           value_parser = OsStringValueParser::new().try_map(SeedSource::parse))]
     pub seed_files: Vec<SeedSource>,
-    /// Set a parameter of the templates in --seed-file, or another value that Keyrum asks for. STACK:NAME applies to one
-    /// stack. May be repeated
+    /// Set a parameter of the templates in --seed-file, or another value that Keyrum asks for. AWS::StackTags.KEY=VALUE
+    /// sets one of a stack's tags. STACK:NAME applies to one stack. May be repeated
     #[arg(long = "seed-parameter", value_name = "NAME=VALUE", value_parser = parse_seed_parameter, help_heading = DEPLOYMENT)]
     #[serde(deserialize_with = "seed_parameters")]
     pub seed_parameters: Vec<SeedParameter>,

@@ -188,6 +188,16 @@ impl IdentitiesFile {
         })
     }
 
+    /// Returns whether the file has a user or role with the account and name of an ARN, under any path.
+    pub fn declares_name_of(&self, arn: &str) -> bool {
+        let is_named = |name: &str| arn.rsplit('/').next().is_some_and(|last| last.eq_ignore_ascii_case(name));
+        self.contents.plan().iter().flatten().any(|plan| {
+            let is_a = |kind: &str| arn.contains(&format!("::{}:{kind}/", plan.account));
+            (is_a("user") && plan.users.iter().any(|user| is_named(&user.name)))
+                || (is_a("role") && plan.roles.iter().any(|role| is_named(&role.name)))
+        })
+    }
+
     /// Applies the file, overwriting the identities that differ from it, and shows the progress.
     pub async fn apply(&self, home: &RegionClient) -> Result<IdentityChange, RegionError> {
         let request = IdentityAction::Apply { identities: self.contents.clone(), replace: true };

@@ -7,14 +7,16 @@
 //!
 //! The *ready file* (`--ready-file`) describes a running cluster to the user's scripts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use keyrum_control::failover::Note;
+use keyrum_state::StackResource;
 use keyrum_types::{AccountId, Region};
 use serde_json::{Map, Value, json};
 
 use crate::position::Position;
+use crate::skip::{Skip, Unknown};
 use crate::target::Target;
 
 // The resource types. Those of Terraform and of an export are translated to these.
@@ -35,10 +37,8 @@ pub struct Catalog {
     pub policies: Vec<PolicyLines>,
     /// What the failover check must know about each top-level stack, such as the parts that were skipped.
     pub(crate) notes: BTreeMap<RootStack, Vec<Note>>,
-    /// The ARNs of the resources that are described only in part. An update neither changes nor removes them.
-    pub(crate) undetermined: BTreeSet<String>,
-    /// The starts of the ARNs that an export could not list. An update removes no such resource.
-    pub(crate) unlisted: Vec<String>,
+    /// What the files leave open, and an update therefore leaves alone.
+    pub(crate) unknown: Unknown,
     /// The forms that were accepted although they are irregular, and the reasons why a deployment would fail.
     pub warnings: Vec<(Position, String)>,
     /// The users and roles of the stacks' accounts that a policy names, but no template defines, by ARN.
@@ -53,8 +53,7 @@ impl Catalog {
         self.stacks.append(&mut other.stacks);
         self.policies.append(&mut other.policies);
         self.notes.append(&mut other.notes);
-        self.undetermined.append(&mut other.undetermined);
-        self.unlisted.append(&mut other.unlisted);
+        self.unknown.append(other.unknown);
         self.warnings.append(&mut other.warnings);
         self.unknown_principals.append(&mut other.unknown_principals);
     }
@@ -63,14 +62,21 @@ impl Catalog {
         self.notes.entry(root_stack.clone()).or_default().push(note);
     }
 
+    /// Records that the input `name` of a top-level stack is not loaded.
+    pub(crate) fn skip(&mut self, root_stack: &RootStack, name: &str, at: &Position, skip: Skip) {
+        if let Some(note) = skip.record(name, at, &mut self.unknown) {
+            self.add_note(root_stack, note);
+        }
+    }
+
     /// Returns every resource with its stack and its logical ID.
     pub(crate) fn resources(&self) -> impl Iterator<Item = (&LoadedStack, &str, &LoadedResource)> {
         self.stacks.iter().flat_map(|stack| stack.resources.iter().map(move |(id, resource)| (stack, &**id, resource)))
     }
 
-    /// Returns whether the files leave open that the resource with an ARN exists, although they do not define it.
-    pub(crate) fn may_have(&self, arn: &str) -> bool {
-        self.undetermined.contains(arn) || self.unlisted.iter().any(|start| arn.starts_with(start))
+    /// Returns whether the files leave open that a recorded resource exists, although they do not define it.
+    pub(crate) fn may_have(&self, resource: &StackResource) -> bool {
+        self.unknown.may_have(&resource.arn) || self.unknown.may_declare(resource)
     }
 
     /// Returns the word for the stacks' files in messages.

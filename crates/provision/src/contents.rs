@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use keyrum_control::Failure;
+use keyrum_control::failover::DetachedPolicy;
 use keyrum_control::provision::Provision;
 use keyrum_control::region_client::RegionClient;
 use keyrum_node::deployment::{DEPLOYMENT, Deployment};
@@ -111,14 +112,27 @@ impl InitialContents {
         let seeds = if sources.is_empty() {
             None
         } else {
-            SeedFile::read_all(sources, &defaults)
-                .map(Some)
-                .or_else(|error| ignore_error(error, options.ignore_invalid_seed))?
+            let read = SeedFile::read_all(sources, &defaults).map(Some);
+            let valid = read.or_else(|error| ignore_error(error, options.ignore_invalid_seed))?;
+            valid.or_else(|| Some(SeedFile::ignored(sources, &defaults)))
         };
 
         let is_declared = |arn: &str| identities.as_ref().is_some_and(|file| file.declares(arn));
         for warning in seeds.iter().flat_map(|seeds| seeds.warnings(is_declared)) {
             warn(&warning);
+        }
+        // The failover check gives such a policy to its holder, but a running cluster cannot.
+        let denies =
+            seeds.iter().filter(|_| options.accepted_gaps.is_none()).flat_map(|it| it.description.detached_denies());
+        for DetachedPolicy { holder, name, .. } in denies {
+            if identities.as_ref().is_some_and(|file| file.declares_name_of(holder)) {
+                return Err(format!(
+                    "a seed file gives the policy {name} to {holder}, which only the identities file defines, so its \
+                     Deny would be lost; define that role or user in a seed file instead"
+                )
+                .into());
+            }
+            warn(&format!("the Deny in the policy {name} does not apply, because no seed file defines {holder}"));
         }
 
         if let Some(organization) = seeds.as_ref().and_then(|seeds| seeds.description.organization.as_ref()) {

@@ -11,7 +11,7 @@
 //! | Build | `keys`, `identities` | The seeds and identities, with policies that `repair` has made readable |
 //!
 //! Two rules hold throughout. What exists in AWS loads, even if the API would reject it today. What a file does not know
-//! is never guessed: `report` records it as a *gap*, which the failover check lists as unchecked.
+//! is never guessed: `report` records a [`Skip`](crate::skip::Skip), which is a *gap* unless it cannot affect a key.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,7 +23,7 @@ use serde::de::{self, IgnoredAny, MapAccess, Visitor};
 
 use self::export::Export;
 use self::inventory::Inventory;
-use self::terraform::{Reading, State};
+use self::terraform::{Reading, Stage, State};
 use crate::catalog::StackFormat;
 use crate::defaults::SeedDefaults;
 use crate::description::Description;
@@ -168,7 +168,7 @@ pub(crate) fn translate(
     let mut claims = Vec::from_iter(states.iter().map(|(source, _)| claim(source, defaults)));
     files.assign(&mut claims);
     let mut roots = BTreeSet::from_iter(templates.catalog.stacks.iter().map(|stack| stack.root_stack.clone()));
-    let mut inventory = Inventory::default();
+    let mut inventory = Inventory { template_holders: templates.template_holders.clone(), ..Inventory::default() };
     let mut readings = Vec::new();
     for (Claim { file, target, .. }, (source, state)) in claims.into_iter().zip(states) {
         if !roots.insert((target.name.clone(), target.region.clone(), target.account)) {
@@ -201,7 +201,7 @@ pub(crate) fn translate(
     applied.iter().for_each(|state| state.note_listed_policies(&mut inventory));
 
     let organization =
-        terraform::organization::load(plans.iter().chain(&applied), defaults.organization, &mut inventory.report);
+        terraform::organization::load(plans.iter().chain(&applied), defaults.organization, &mut inventory.report)?;
     let mut description = Description { organization, ..Description::default() };
     keys::build(&mut inventory, &mut description);
     description.identities = identities::build(&mut inventory, &templates.identities);
@@ -232,12 +232,18 @@ fn collect<'a>(
         }
     }
 
-    // The last policy with a name counts, so the plans change what the states have set. Of an alias, the first counts.
-    for round in [states, plans] {
-        round.iter().for_each(|reading| reading.retract(inventory));
-        round.iter().for_each(|reading| reading.attach(inventory));
+    // First what exists, and then what the plans change. The last policy with a name counts, and the first alias.
+    states.iter().chain(plans).for_each(|reading| reading.attach(Stage::Existing, inventory));
+    plans.iter().for_each(|plan| plan.retract(inventory));
+    plans.iter().for_each(|plan| plan.attach(Stage::Changed, inventory));
+    for removal in std::mem::take(&mut inventory.removals) {
+        if !inventory.givers.contains_key(&(removal.holder.clone(), removal.held.clone())) {
+            inventory.report_removal(&removal);
+        }
     }
-    plans.iter().chain(states).for_each(|reading| reading.add_aliases(inventory));
+
+    plans.iter().chain(states).for_each(|reading| reading.finish(inventory));
+    std::mem::take(&mut inventory.removals).iter().for_each(|removal| inventory.report_removal(removal));
 }
 
 /// Lets each plan replace the state from which it was made, if that is loaded too. The documents are sorted by rank.

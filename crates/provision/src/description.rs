@@ -8,14 +8,17 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_control::failover::{Gap, GapKind, Note};
+use keyrum_control::failover::{DetachedPolicy, GapKind, Note};
 use keyrum_service::{KeySeed, RegionalSettings};
 use keyrum_state::command::SeededGrant;
-use keyrum_state::{Identity, KeyRef, Organization};
+use keyrum_state::{Identity, KeyRef, Organization, PolicyArn, Role, User};
 use keyrum_types::{KeySpec, KeyUsage, Origin, Region, key_arn};
 
 use crate::catalog::{Catalog, KEY, StackFormat};
+use crate::holders::{HolderName, Holders};
 use crate::position::Position;
+use crate::skip::Skip;
+use crate::template::may_deny;
 
 /// The `Id` of [`LOCKED_POLICY`], by which an unfinished key is recognized.
 pub(crate) const LOCKED_POLICY_ID: &str = r#""Id":"keyrum-unfinished-key""#;
@@ -31,6 +34,8 @@ pub(crate) struct Description {
     pub(crate) wanted_keys: Vec<WantedKey>,
     /// The managed policies, users and roles, in this order, in which they can be created.
     pub(crate) identities: Vec<(Position, Identity)>,
+    /// The roles, users and groups that the templates define, to which a state may refer.
+    pub(crate) template_holders: Holders<()>,
     /// The organization of the Terraform states, if it is to be loaded.
     pub(crate) organization: Option<Organization>,
     /// The files in Keyrum's or local-kms's format.
@@ -149,6 +154,7 @@ impl Description {
         self.key_lists.append(&mut other.key_lists);
         self.catalog.append(other.catalog);
         self.summary += &other.summary;
+        self.template_holders.append(&mut other.template_holders);
         self.organization = self.organization.take().or(other.organization);
 
         self.identities.append(&mut other.identities);
@@ -157,6 +163,62 @@ impl Description {
             Identity::User(_) => 1,
             _ => 2,
         });
+    }
+
+    /// Gives each policy whose reader lacked its role or user to that role or user, if a file of another format defines it.
+    pub(crate) fn adopt_detached_policies(&mut self) {
+        let identities = self.identities.iter_mut().map(|(_, identity)| identity);
+        let mut holders = BTreeMap::from_iter(identities.filter_map(|it| Some((HolderName::of_identity(it)?, it))));
+
+        let Catalog { notes, unknown, .. } = &mut self.catalog;
+        for notes in notes.values_mut() {
+            for note in std::mem::take(notes) {
+                if let Note::DetachedPolicy(DetachedPolicy { holder, name, document, source }) = &note
+                    && let Some(Identity::Role(Role { policies, iam, .. }) | Identity::User(User { policies, iam, .. })) =
+                        HolderName::of_arn(holder).and_then(|name| holders.get_mut(&name))
+                {
+                    self.summary += &format!("  the policy {name} applies to {holder}, which another file defines\n");
+                    let Some(document) = document else {
+                        iam.attached.insert(name.clone());
+                        continue;
+                    };
+
+                    // Keep both policies of one name, because either may have a Deny.
+                    let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
+                    let is_contested = policies.get(name).is_some_and(|other| parse(other.text()) != parse(document));
+                    let own_name = if is_contested { format!("{name:.120}@other") } else { name.clone() };
+                    policies.entry(own_name).or_insert_with(|| document.as_str().into());
+                    if is_contested && let Some(source) = source {
+                        let reason =
+                            format!("Two files set the policy {name} of {holder}, and either may be in effect");
+                        let at = Position::new(source.file.as_ref(), source.line);
+                        notes.extend(Skip::permissions(Some(holder), reason).record(name, &at, unknown));
+                    }
+                } else {
+                    notes.push(note);
+                }
+            }
+        }
+    }
+
+    /// Returns the policies that no file's role or user has, and that may deny one of its requests.
+    pub(crate) fn detached_denies(&self) -> impl Iterator<Item = &DetachedPolicy> {
+        let managed = BTreeMap::from_iter(self.identities.iter().filter_map(|(_, identity)| match identity {
+            Identity::Policy(policy) => {
+                Some(((policy.account, &*policy.name), policy.versions.get(&1)?.document.text()))
+            }
+            _ => None,
+        }));
+        self.catalog.notes.values().flatten().filter_map(move |note| {
+            let Note::DetachedPolicy(policy) = note else {
+                return None;
+            };
+            let of_managed = || {
+                let PolicyArn { account, name, .. } = PolicyArn::parse(&policy.name)?;
+                managed.get(&(account?, name)).copied()
+            };
+            may_deny(policy.document.as_deref().or_else(of_managed)?).then_some(policy)
+        })
     }
 
     /// Settles the *assumed* keys, once all files have been added. A reader assumes a primary key for a replica whose
@@ -201,20 +263,18 @@ impl Description {
             _ => None,
         }));
 
-        let mut notes = Vec::new();
+        let mut skips = Vec::new();
         let mut warnings = Vec::new();
         for DescribedKey { at, seed } in self.keys.iter().filter(|key| key.seed.is_assumed) {
             let Some((stack, name, _)) = seed.replicas.keys().find_map(|region| resource_of(seed, region)) else {
                 continue;
             };
-            let mut note = |gap: Gap, key: KeyRef, region: Option<&Region>| {
-                let keys = vec![key.id.to_string()];
-                let gap = Gap { keys, region: region.cloned(), source: Some(at.to_source()), ..gap };
-                notes.push((stack.root_stack.clone(), Note::Gap(gap)));
+            let mut note = |name: &str, skip: Skip, key: KeyRef, region: Option<&Region>| {
+                skips.push((stack.root_stack.clone(), name.to_owned(), at, skip.of_keys([key.id], region)));
             };
 
             if let Some(gap) = unread.get(key_arn(&seed.region, seed.key.account, seed.key.id).as_str()) {
-                note(Gap::new(&gap.name, GapKind::KeySettings, &gap.reason), seed.key, Some(&seed.region));
+                note(&gap.name, Skip::gap(GapKind::KeySettings, &gap.reason), seed.key, Some(&seed.region));
                 continue;
             }
 
@@ -233,15 +293,15 @@ impl Description {
 
                 let reason = format!("{name} names its primary key by an ARN that no loaded key has. {remedy}");
                 warnings.push((at.clone(), reason.clone()));
-                note(Gap::new(name, GapKind::Key, reason), candidate.key, None);
+                note(name, Skip::gap(GapKind::Key, reason), candidate.key, None);
             }
 
             let reason = format!("No file defines the primary key of {name} in {}. {remedy}", seed.region);
-            note(Gap::new(name, GapKind::KeySettings, reason), seed.key, Some(&seed.region));
+            note(name, Skip::gap(GapKind::KeySettings, reason), seed.key, Some(&seed.region));
         }
 
-        for (root_stack, note) in notes {
-            self.catalog.add_note(&root_stack, note);
+        for (root_stack, name, at, skip) in skips {
+            self.catalog.skip(&root_stack, &name, at, skip);
         }
         self.catalog.warnings.append(&mut warnings);
     }

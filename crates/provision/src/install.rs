@@ -58,6 +58,7 @@ mod record;
 mod regions;
 mod stored_notes;
 mod suspension;
+mod unknown_parts;
 mod unrecorded;
 
 /// How to install.
@@ -135,11 +136,17 @@ pub(crate) async fn run(
 
     let mut summary = creation.summary(&regions.states, keys_created);
     if let Some(wanted) = &description.organization {
-        let installed = organization::install(wanted, &description.catalog, regions.home, options.scope).await;
+        let stored = regions.home_state().organization();
+        let (wanted, gaps) = unknown_parts::fill_in_organization(wanted, stored, &description.catalog);
+        record.notes.of_organization = gaps;
+        let installed = organization::install(&wanted, &description.catalog, regions.home, options.scope).await;
         summary += &installed.map_err(|error| failed(error.to_string()))?;
+        regions.refresh().await.map_err(failed)?;
+        record.notes.has_earlier_organization = regions.home_state().organization() != Some(&wanted);
     } else if !options.has_declared_organization
         && let Some(Organization { id, .. }) = regions.home_state().organization()
     {
+        record.notes.has_earlier_organization = true;
         summary += &format!(
             "keyrum: the organization {id} applies, although the seed files did not load it; to remove it, run `keyrum \
              identity delete {id}`\n"

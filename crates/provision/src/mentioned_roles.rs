@@ -55,7 +55,7 @@ impl MentionedRoles {
         let catalog = &description.catalog;
         catalog.notes.values().for_each(|notes| self.scan_fields(notes));
         let outputs = catalog.stacks.iter().flat_map(|stack| stack.outputs.values());
-        outputs.chain(&catalog.undetermined).for_each(|text| self.scan(text));
+        outputs.chain(catalog.unknown.arns()).for_each(|text| self.scan(text));
     }
 
     fn scan_fields(&mut self, value: &impl serde::Serialize) {
@@ -76,9 +76,7 @@ impl MentionedRoles {
         self.scan_values(description);
 
         let mut accounts = BTreeSet::from_iter(defined.iter().map(|(account, _)| *account));
-        // An export that could not list an account's roles does not know them all.
-        let unlisted = &description.catalog.unlisted;
-        accounts.retain(|account| !unlisted.iter().any(|start| start.ends_with(&format!(":iam::{account}:"))));
+        accounts.retain(|account| !description.catalog.unknown.may_have_roles_in(*account));
 
         let entries_of = |account: AccountId| {
             let of_account = self.0.iter().filter(|(named, _)| named.is_none_or(|named| named == account));

@@ -30,9 +30,23 @@ pub struct SeedFile {
 impl SeedFile {
     /// Reads and checks seed files in any mix of formats. Their order does not matter.
     pub fn read_all(sources: &[SeedSource], defaults: &SeedDefaults<'_>) -> Result<Self, SeedFileError> {
-        let names = Vec::from_iter(sources.iter().map(|source| source.path.to_string_lossy())).join(", ");
         let (description, stack_files) = sources::read(sources, defaults)?;
-        Ok(Self { names: names.into(), description, stack_files, installed: Mutex::default() })
+        Ok(Self::new(sources, description, stack_files))
+    }
+
+    /// Returns the contents of files that are ignored because one is invalid: nothing but a gap for each.
+    pub(crate) fn ignored(sources: &[SeedSource], defaults: &SeedDefaults<'_>) -> Self {
+        let mut description = Description::default();
+        let reason = "The file is not loaded, because --ignore-invalid-seed has ignored an invalid seed file";
+        for source in sources {
+            sources::note_unused_file(&mut description, &source.path, reason, defaults);
+        }
+        Self::new(sources, description, StackFiles::default())
+    }
+
+    fn new(sources: &[SeedSource], description: Description, stack_files: StackFiles) -> Self {
+        let names = Vec::from_iter(sources.iter().map(|source| source.path.to_string_lossy())).join(", ");
+        Self { names: names.into(), description, stack_files, installed: Mutex::default() }
     }
 
     /// Returns the Regions that the keys and their replicas are in.

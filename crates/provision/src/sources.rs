@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use keyrum_control::failover::{Gap, GapCause, GapKind, Note};
+use keyrum_control::failover::{GapCause, GapKind};
 use keyrum_node::deployment::SeedSource;
 use keyrum_service::check_seeds;
 use keyrum_types::text::{self, TextDecodeError};
@@ -23,6 +23,7 @@ use crate::install::group_by_region;
 use crate::key_list;
 use crate::mentioned_roles::MentionedRoles;
 use crate::position::Position;
+use crate::skip::Skip;
 use crate::stack_names::{StackFiles, is_recordable};
 use crate::template::{self, Problem, TemplateSource};
 use crate::unknown_format;
@@ -152,7 +153,8 @@ pub(crate) fn read(
             if text.trim().is_empty()
                 && (sources.len() > 1 || defaults.policy.data.as_deref().is_some_and(StackFiles::exist_in))
             {
-                note_empty_file(&mut description, &source.path, defaults);
+                let reason = "The file is empty; check that the command that writes it has succeeded";
+                note_unused_file(&mut description, &source.path, reason, defaults);
             }
         }
     }
@@ -175,6 +177,7 @@ pub(crate) fn read(
         description.append(translated);
     }
 
+    description.adopt_detached_policies();
     description.settle_assumed_keys();
     check(&description, defaults)?;
     scan_included_templates(&mut mentioned, &description, sources);
@@ -191,20 +194,15 @@ fn scan_included_templates(mentioned: &mut MentionedRoles, description: &Descrip
     }
 }
 
-/// Gives an empty file the gap of an empty state. It does not become a stack, or an update would remove that stack's
+/// Gives a file the gap of an empty state. It does not become a stack, or an update would remove that stack's
 /// resources after a failed `terraform show`.
-fn note_empty_file(description: &mut Description, file: &Path, defaults: &SeedDefaults<'_>) {
+pub(crate) fn note_unused_file(description: &mut Description, file: &Path, reason: &str, defaults: &SeedDefaults<'_>) {
     let name = deployed::default_stack_name(file);
-    let reason = "The file is empty; check that the command that writes it has succeeded";
-    let gap = Gap {
-        cause: GapCause::EmptyFile,
-        source: Some(Position::of_file(file).to_source()),
-        ..Gap::new(name, GapKind::KeySettings, reason)
-    };
+    let skip = Skip::gap(GapKind::KeySettings, reason).caused_by(GapCause::EmptyFile);
 
     // No stack's name has a space.
     let owner = ("empty files".to_owned(), defaults.region.clone(), defaults.account);
-    description.catalog.add_note(&owner, Note::EmptyFile(gap));
+    description.catalog.skip(&owner, &name, &Position::of_file(file), skip);
 }
 
 /// Adds the keys of a file in the format of Keyrum or local-kms.

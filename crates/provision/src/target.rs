@@ -8,7 +8,7 @@ use keyrum_types::{AccountId, Region};
 use twox_hash::XxHash3_128;
 
 /// The name of a stack, and where it is deployed.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) account: AccountId,

@@ -24,7 +24,6 @@
 //! IDs and generated names are hashes of the account, Region, stack name and logical ID. A second load therefore finds
 //! the resources of the first.
 
-use keyrum_control::failover::{Gap, GapKind};
 use keyrum_node::deployment::SeedSource;
 use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, Identity, State, apply_command, command};
 use keyrum_types::{AccountId, Region, UnixMillis};
@@ -35,12 +34,14 @@ use self::functions::{Evaluator, Scope};
 pub(crate) use self::node::Problem;
 use self::node::Result;
 use self::overrides::Overrides;
+pub(crate) use self::policy::may_deny;
 use self::report::Report;
 use self::resource::Evaluated;
 use self::stacks::{Loader, Resource, SamOwner, Stack};
 use crate::catalog::{LoadedStack, StackFormat};
 use crate::description::Description;
 use crate::position::Position;
+use crate::skip::{Harmless, Kept, Skip};
 use crate::stack_names::{Claim, StackFiles, default_name};
 use crate::target::Target;
 use crate::unread::Rule;
@@ -133,11 +134,13 @@ pub(crate) struct TemplateSource<'a> {
     pub(crate) text: Option<String>,
 }
 
-/// Removes the roles that SAM generates for state machines, and returns whether the stacks had any.
-fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -> bool {
-    // `count` drives the iterator to its end, which removes every role. `any` would stop after the first.
+/// Removes the roles that SAM generates for state machines, and returns them.
+fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -> Vec<Kept> {
     let is_role = |_: &String, resource: &mut Resource| resource.sam_owner == Some(SamOwner::StateMachine);
-    stacks.flat_map(|stack| stack.resources.extract_if(.., is_role)).count() > 0
+    let remove = |Stack { resources, target, .. }: &'a mut Stack| {
+        resources.extract_if(.., is_role).map(move |(id, _)| Kept::Declaration(target.clone(), id))
+    };
+    stacks.flat_map(remove).collect()
 }
 
 /// Translates one or more templates. A stack that names no account or Region gets the default ones. `parameters` are
@@ -165,20 +168,20 @@ pub(crate) fn translate(
         // generated no such roles, and the templates that it loaded must still load. Each retry removes a role, so the
         // loop ends.
         let in_file = stacks.iter_mut().filter(|stack| stack.template.at.file == problem.at.file);
-        let whose = if remove_state_machine_roles(in_file) {
-            "this file's"
-        } else if remove_state_machine_roles(stacks.iter_mut()) {
-            "all"
-        } else {
+        let (whose, roles) = match remove_state_machine_roles(in_file) {
+            roles if roles.is_empty() => ("all", remove_state_machine_roles(stacks.iter_mut())),
+            roles => ("this file's", roles),
+        };
+        if roles.is_empty() {
             // The roles were not the cause. Report the problem of the templates as the user wrote them.
             return Err(first_problem.unwrap_or(problem));
-        };
+        }
 
         let warning = format!("the roles of {whose} state machines are not loaded: {}", problem.text);
         report.warn(&problem.at, warning.clone());
         let stack = stacks.iter().position(|stack| stack.template.at.file == problem.at.file).unwrap_or(0);
-        let gap = Gap::new(&stacks[stack].target.name, GapKind::Permissions, warning.replacen("the", "The", 1));
-        report.add_gap(stack, &problem.at, gap);
+        let skip = Skip::permissions(None, warning.replacen("the", "The", 1)).keeping(roles);
+        report.skip_in(stack, &stacks[stack].target.name, &problem.at, skip);
         first_problem.get_or_insert(problem);
     };
 
@@ -260,7 +263,7 @@ fn translate_stacks(
     let evaluator = Evaluator::new(stacks, overrides);
     let resources = evaluate_resources(&evaluator, &mut report)?;
     let keys = keys::translate(&resources, &mut report)?;
-    let identities = identities::translate(&resources, &mut report)?;
+    let (identities, template_holders) = identities::translate(&resources, &mut report)?;
 
     // Check the policies, against a scratch state that has only these identities.
     let state = state_with_identities(default_region, &identities)?;
@@ -279,6 +282,7 @@ fn translate_stacks(
         keys: keys.seeds,
         wanted_keys: keys.wanted_keys,
         identities,
+        template_holders,
         organization: None,
         key_lists: Vec::new(),
         catalog: report.catalog,
@@ -358,9 +362,13 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
                 }
                 // `unread` reports these.
                 None if Rule::of(kind).is_some() => {}
-                None => report.note_skipped(resource, kind),
+                // So does `custom_resources`, or `resource` if the type is malformed.
+                None if custom_resources::is_custom(kind) || !resource::is_valid_type(kind) => {
+                    report.skip(resource, kind, Skip::harmless(Harmless::CoveredElsewhere));
+                }
+                None => report.skip(resource, kind, Skip::harmless(Harmless::OtherService)),
                 Some(_) if !scope.is_deployed(&resource.node)? => {
-                    report.note_skipped(resource, "the condition is false")
+                    report.skip(resource, "the condition is false", Skip::harmless(Harmless::NoEffectInAws));
                 }
                 Some(_) => evaluated.extend(evaluate_resource(scope, resource, report)?),
             }

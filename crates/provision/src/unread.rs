@@ -19,8 +19,25 @@ const TYPES: &[(Rule, &[&str])] = &[
     (Rule::Policy { property: "inline_policy", is_required: true }, &["aws_ssoadmin_permission_set_inline_policy"]),
     (
         Rule::Policy { property: "policy", is_required: false },
-        &["AWS::EKS::PodIdentityAssociation", "aws_eks_pod_identity_association", "awscc_eks_pod_identity_association"],
+        &[
+            "AWS::EKS::PodIdentityAssociation",
+            "aws_eks_pod_identity_association",
+            "awscc_eks_pod_identity_association",
+            "AWS::Transfer::User",
+            "aws_transfer_user",
+            "aws_transfer_access",
+            "awscc_transfer_user",
+        ],
     ),
+    (
+        Rule::Policy { property: "session_policy", is_required: false },
+        &["AWS::RolesAnywhere::Profile", "aws_rolesanywhere_profile", "awscc_rolesanywhere_profile"],
+    ),
+    (
+        Rule::Control,
+        &["AWS::ControlTower::EnabledControl", "aws_controltower_control", "awscc_controltower_enabled_control"],
+    ),
+    (Rule::NestedStack, &["AWS::CloudFormation::Stack", "AWS::Serverless::Application"]),
     (
         Rule::Share,
         &[
@@ -48,16 +65,14 @@ const TYPES: &[(Rule, &[&str])] = &[
     ),
     (Rule::Embeds { property: "type_name" }, &["aws_cloudcontrolapi_resource"]),
     // A stack set is the usual way to create a replica in another Region.
-    (
-        Rule::Always(Effect::KeysAndPermissions),
-        &["AWS::CloudFormation::StackSet", "awscc_kms_key", "awscc_kms_replica_key", "awscc_kms_alias"],
-    ),
+    (Rule::Always(Effect::KeysAndPermissions), &["AWS::CloudFormation::StackSet"]),
     (
         Rule::Always(Effect::Permissions),
         &[
             "AWS::Organizations::Policy",
-            "AWS::CloudFormation::Stack",
-            "AWS::Serverless::Application",
+            "AWS::ControlTower::LandingZone",
+            "aws_controltower_landing_zone",
+            "awscc_controltower_landing_zone",
             "awscc_iam_role",
             "awscc_iam_user",
             "awscc_iam_group",
@@ -69,18 +84,20 @@ const TYPES: &[(Rule, &[&str])] = &[
     ),
 ];
 
-/// The starts of the CloudFormation types that may create keys or aliases, directly or through templates and code.
-const KEY_TYPES: [&str; 6] = [
+/// The parts of the CloudFormation types that may create keys or aliases, directly or through templates and code.
+const KEY_TYPES: [&str; 7] = [
     "AWS::KMS::",
     "AWS::CloudFormation::Stack",
     "AWS::CloudFormation::CustomResource",
     "AWS::Serverless::Application",
     "Custom::",
     "Fn::Transform",
+    "::MODULE",
 ];
 
 /// The starts of the CloudFormation types that may change permissions.
-const PERMISSION_TYPES: [&str; 4] = ["AWS::IAM::", "AWS::Serverless::", "AWS::Organizations::", "AWS::SSO::"];
+const PERMISSION_TYPES: [&str; 5] =
+    ["AWS::ControlTower::", "AWS::IAM::", "AWS::Serverless::", "AWS::Organizations::", "AWS::SSO::"];
 
 /// What an unread resource may change.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,6 +120,12 @@ pub(crate) enum Rule {
     /// The resources of a share of AWS RAM.
     Share,
     OrganizationPolicy,
+    /// A control of AWS Control Tower, which may be a control policy that denies Regions.
+    Control,
+    /// A nested stack whose template is not a local file.
+    NestedStack,
+    /// A module of CloudFormation, which expands to any resources.
+    Module,
     /// A text that names other resources by their CloudFormation types.
     Embeds {
         property: &'static str,
@@ -130,7 +153,24 @@ impl PropertyValue {
 impl Rule {
     /// Returns the rule of a resource type, if it has one.
     pub(crate) fn of(resource_type: &str) -> Option<Self> {
+        if resource_type.ends_with("::MODULE") {
+            return Some(Self::Module);
+        }
         TYPES.iter().find(|(_, types)| types.contains(&resource_type)).map(|(rule, _)| *rule)
+    }
+
+    /// Returns the rule of a Terraform type that has none of its own, and that Keyrum does not read. A provider may have
+    /// added it to KMS or IAM.
+    pub(crate) fn of_new_type(resource_type: &str) -> Option<Self> {
+        let name = resource_type.strip_prefix("aws_").or(resource_type.strip_prefix("awscc_"))?;
+        match name {
+            "kms_ciphertext" | "kms_custom_key_store" | "iam_account_password_policy" => None,
+            _ if name.starts_with("kms_") => Some(Self::Always(Effect::KeysAndPermissions)),
+            _ if name.starts_with("iam_") && ["polic", "boundary", "member"].iter().any(|word| name.contains(word)) => {
+                Some(Self::Always(Effect::Permissions))
+            }
+            _ => None,
+        }
     }
 
     /// Returns a resource's effect, or `None` if it cannot concern KMS. `values` returns the values of a property, whose
@@ -141,6 +181,11 @@ impl Rule {
 
         let changes_permissions = match self {
             Self::Always(effect) => return Some(effect),
+            Self::NestedStack | Self::Module => true,
+            // Only the older controls have an identifier that names their purpose.
+            Self::Control => {
+                text("control_identifier").is_none_or(|id| !id.contains("/AWS-GR_") || id.contains("REGION"))
+            }
             Self::Embeds { property } => match text(property) {
                 Some(types) if !KEY_TYPES.iter().any(|start| types.contains(start)) => {
                     embeds_permissions(&types, text("desired_state").as_deref().unwrap_or(&types))
@@ -188,8 +233,8 @@ fn may_restrict_key_use(kind: ControlKind, content: Option<PropertyValue>) -> bo
 fn may_restrict_kms(service: Option<&str>, policy: &PropertyValue) -> bool {
     let is_for_kms = match service {
         Some(name) if !name.ends_with('*') => name.ends_with(".kms") || name.ends_with(".kms-fips"),
-        // A policy that is a resource of its own does not name its service.
-        _ => policy.text().is_some_and(|policy| policy.contains("kms:")),
+        // A policy that names only other services' actions is meant for their endpoint.
+        _ => policy.text().is_none_or(policy_concerns_kms),
     };
     let PropertyValue::Known(policy) = policy else {
         return is_for_kms;

@@ -253,6 +253,18 @@ impl Baseline {
         resources.filter_map(|resource| Some((resource.as_str(), self.earlier_sources(resource)?)))
     }
 
+    /// Keeps the earlier digest of each property that the files do not show, so that a later start can still find its
+    /// edit. `is_unknown` gets a property, and whether the files have a value for it, which may be a placeholder.
+    pub fn keep(&mut self, resource: &str, is_unknown: impl Fn(&str, bool) -> bool) {
+        if let Some((earlier, defined)) = self.earlier.get(resource).zip(self.defined.get_mut(resource)) {
+            for (property, digest) in earlier {
+                if is_unknown(property, defined.digests.contains_key(property)) {
+                    defined.digests.insert(property.clone(), digest.clone());
+                }
+            }
+        }
+    }
+
     /// Leaves the edits of a resource to a later start.
     pub fn postpone(&mut self, resource: &str) {
         self.postponed.insert(resource.to_owned());

@@ -22,3 +22,4 @@ mod stack_updates;
 mod sts;
 mod templates;
 mod test_account;
+mod unreadable_parts;

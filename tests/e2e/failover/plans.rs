@@ -20,6 +20,9 @@ const MODULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/plans/modules");
 /// The changes whose plans lack a policy, or its role.
 const UNDECIDED: [&str; 3] = ["harmful-dynamic-block", "safe-roles-for-each", "safe-topic-in-jsonencode"];
 
+/// The harmless changes whose plans cannot show that their policies are complete.
+const PREDICTED: [&str; 1] = ["safe-queue-worker"];
+
 /// The harmful changes to modules whose plans already show the break.
 const CAUGHT_EARLY: [&str; 3] = ["harmful-own-policy", "harmful-removed-policy_override", "harmful-single-region-key"];
 
@@ -43,7 +46,7 @@ async fn a_plan_gets_the_verdict_of_its_applied_state() {
     for change in fs::read_dir(format!("{PLANS}/changes")).unwrap() {
         let name = change.unwrap().file_name().to_string_lossy().replace(".tf", "");
         let state_code = i32::from(name.starts_with("harmful"));
-        let plan_code = if UNDECIDED.contains(&name.as_str()) { 3 } else { state_code };
+        let plan_code = if UNDECIDED.iter().chain(&PREDICTED).any(|it| *it == name) { 3 } else { state_code };
         expect_for_input(&dir.path().join(format!("{name}.tfstate")), state_code).await;
         expect_for_input(&dir.path().join(format!("{name}.json")), plan_code).await;
     }
@@ -61,7 +64,9 @@ async fn two_steps_decide_every_change_to_modules() {
         expect(&format!("{path}/{name}.fresh.json"), name.starts_with("harmful").into(), "is lost").await;
     }
 
-    expect(&format!("{path}/harmful-removed-policy_override.tfstate"), 0, "only through the policy standby").await;
+    let stale = format!("{path}/harmful-removed-policy_override.tfstate");
+    expect(&stale, 3, "only through the policy standby").await;
+    expect(&format!("{stale} --accept-gap *aws_iam_role.*"), 0, "Accepted with --accept-gap").await;
     expect(&format!("{path}/safe-grants_override.fresh.json --accept-gap *.aws_kms_grant.*"), 0, "not a gap").await;
 }
 

@@ -392,11 +392,12 @@ fn new_organization(line: &mut Line<'_>) -> Organization {
         "unknown" => None,
         other => panic!("no unit is {other}"),
     };
+    let member = line.option("member").map_or_else(account, parse);
     Organization {
         id: "o-a".to_owned(),
         root: "r-a".to_owned(),
         management_account,
-        members: [(account(), units), (parse("444455556666"), other_units), (management_account, None)].into(),
+        members: [(member, units), (parse("444455556666"), other_units), (management_account, None)].into(),
         policies: Vec::new(),
         attachments: BTreeMap::new(),
         restricted_targets: [].into(),

@@ -11,9 +11,11 @@ use keyrum_state::GrantPrincipal;
 use keyrum_types::{Region, account_of, alias_arn};
 use serde_json::{Value, json};
 
-use super::inventory::{Holder, HolderKind, Inventory, Key, KeyPlace};
+use super::inventory::{Holder, Inventory, Key, KeyPlace};
 use super::repair::concerns_kms;
 use crate::description::WantedState;
+use crate::holders::HolderKind;
+use crate::skip::Skip;
 
 /// The parts of a resource that can decide a request, by their names in a sentence.
 type Parts = BTreeMap<String, Part>;
@@ -63,7 +65,7 @@ pub(super) fn add_gaps(all: &mut Inventory, exported: &Inventory) {
     for (place, key) in keys.iter().filter(|(place, _)| exported.is_exported(&place.arn())) {
         let parts = |key| key_parts(place, key, exported);
         if let Some(reason) = difference(&parts(key), exported.keys.get(place).map(parts)) {
-            report.key_gap(&key.definition, GapKind::KeySettings, &[place.key.id], Some(&place.region), &reason);
+            report.skip(&key.definition, place.gap(GapKind::KeySettings, reason));
         }
     }
 
@@ -74,7 +76,7 @@ pub(super) fn add_gaps(all: &mut Inventory, exported: &Inventory) {
         let reason = difference(&holder_parts(holder), exported.holders.get(name).map(holder_parts));
         if let (Some(definition), Some(reason)) = (definitions.next(), reason) {
             let principal = (name.kind != HolderKind::Group).then_some(holder.arn.as_str());
-            report.permissions_gap(definition, principal, &reason);
+            report.skip(definition, Skip::permissions(principal, reason));
         }
     }
 
@@ -82,7 +84,7 @@ pub(super) fn add_gaps(all: &mut Inventory, exported: &Inventory) {
         let parts = |document: &str| Parts::from_iter(meaning(document).map(|part| ("document".to_owned(), part)));
         let other = exported.policies.get(arn).map(|other| parts(&other.document));
         if let Some(reason) = difference(&parts(&policy.document), other) {
-            report.permissions_gap(&policy.definition, None, &reason);
+            report.skip(&policy.definition, Skip::permissions(None, reason));
         }
     }
 }

@@ -20,13 +20,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use self::format::{ExportedKey, ExportedRegion, Grant, Iam, KeyMetadata, Principal, Unreadable};
-use super::inventory::{
-    Entity, HolderKind, HolderName, InlinePolicy, Inventory, Key, KeyPlace, ManagedPolicy, grant_id, grant_principal,
-    parse_key_id,
-};
+use super::inventory::{Entity, Inventory, Key, KeyPlace, ManagedPolicy, grant_id, grant_principal, parse_key_id};
 use super::report::Definition;
 use crate::catalog::StackFormat;
 use crate::description::WantedState;
+use crate::holders::{HolderKind, HolderName, InlinePolicy};
+use crate::skip::{Harmless, Kept, Part, Skip};
 use crate::target::Target;
 
 mod format;
@@ -80,7 +79,7 @@ impl Export {
     /// Parses the output of `aws iam get-account-authorization-details`, which is an export without Regions.
     pub(super) fn parse_iam_details(text: &str) -> Result<Self, String> {
         let mut iam: Iam = parse_json(text)?;
-        if iam.is_truncated || iam.next_token.is_some() {
+        if iam.is_partial() {
             return Err(
                 "the file has only one page of the account's identities; fetch them without --max-items".to_owned()
             );
@@ -138,8 +137,8 @@ impl Export {
         let arn_start = format!("arn:{}:kms:{region}:{}:", region.partition(), self.account);
         let Some(keys) = &exported.keys else {
             let reason = format!("its keys are unknown, because {}", why_absent("ListKeys", &exported.unreadable));
-            inventory.report.leave_unlisted(arn_start);
-            return inventory.report.key_gap(at, GapKind::Key, &[], Some(region), &reason);
+            let skip = Skip::gap(GapKind::Key, reason).of_keys([], Some(region));
+            return inventory.report.skip(at, skip.keeping([Kept::ResourcesFrom(arn_start)]));
         };
         inventory.exported.push(arn_start.clone());
         for key in keys {
@@ -149,22 +148,30 @@ impl Export {
         let Some(aliases) = &exported.aliases else {
             let reason =
                 format!("its aliases are unknown, because {}", why_absent("ListAliases", &exported.unreadable));
-            inventory.report.leave_unlisted(format!("{arn_start}alias/"));
-            return inventory.report.key_gap(at, GapKind::KeySettings, &[], Some(region), &reason);
+            let skip = Skip::gap(GapKind::KeySettings, reason).of_keys([], Some(region));
+            return inventory.report.skip(at, skip.keeping([Kept::ResourcesFrom(format!("{arn_start}alias/"))]));
         };
         for alias in aliases {
-            // moto can have an ARN here.
-            let Some(id) = alias.target_key_id.as_deref().and_then(|id| parse_key_id(id.rsplit('/').next()?)) else {
+            let arn = format!("{arn_start}{}", alias.alias_name);
+            let definition = Definition { stack: at.stack, address: arn.clone() };
+            let Some(key) = &alias.target_key_id else {
+                // AWS lists the alias of a managed key that it has not created yet.
+                inventory.report.skip(&definition, Skip::harmless(Harmless::NoEffectInAws));
                 continue;
             };
-            let arn = format!("{arn_start}{}", alias.alias_name);
-            let target = KeyPlace { key: KeyRef { account: self.account, id }, region: region.clone() };
-            if inventory.keys.contains_key(&target) {
-                inventory.add_alias(&Definition { stack: at.stack, address: arn }, &alias.alias_name, &target);
-            } else {
-                // The key could not be read, which is a gap already.
-                inventory.report.leave_undetermined(arn);
-            }
+
+            // moto can have an ARN here.
+            let id = key.rsplit('/').next().and_then(parse_key_id);
+            let target = id.map(|id| KeyPlace { key: KeyRef { account: self.account, id }, region: region.clone() });
+            let skip = match target {
+                Some(target) if inventory.keys.contains_key(&target) || !inventory.report.may_have(&target.arn()) => {
+                    inventory.add_alias(&definition, &alias.alias_name, &target);
+                    continue;
+                }
+                Some(_) => Skip::harmless(Harmless::CoveredElsewhere),
+                None => Skip::gap(GapKind::KeySettings, "the ID of its key is malformed").of_keys([], Some(region)),
+            };
+            inventory.report.skip(&definition, skip.keeping([Kept::Resource(arn)]));
         }
     }
 
@@ -174,18 +181,27 @@ impl Export {
             user_detail_list: Some(users),
             group_detail_list: Some(groups),
             policies: Some(policies),
+            is_truncated: false,
+            next_token: None,
             ..
         } = &self.iam
         else {
             let cause = why_absent("GetAccountAuthorizationDetails", &self.iam.unreadable);
-            inventory.report.leave_unlisted(format!("arn:{}:iam::{}:", self.partition, self.account));
-            return inventory.report.permissions_gap(at, None, &format!("its identities are unknown, because {cause}"));
+            let kept = Kept::ResourcesFrom(format!("arn:{}:iam::{}:", self.partition, self.account));
+            let skip = Skip::permissions(None, format!("its identities are unknown, because {cause}"));
+            return inventory.report.skip(at, skip.keeping([kept]));
         };
 
         inventory.exported.push(format!("arn:{}:iam::{}:", self.partition, self.account));
         for policy in policies {
+            let definition = Definition { stack: at.stack, address: policy.arn.clone() };
             let Some(document) = policy.document().map(|document| document.0.clone()) else {
-                inventory.report.leave_undetermined(&policy.arn);
+                // The failover check judges an AWS managed policy by its name.
+                let skip = match account_id_of(&policy.arn) {
+                    Some(_) => Skip::permissions(None, "the export lacks its document"),
+                    None => Skip::harmless(Harmless::CoveredElsewhere),
+                };
+                inventory.report.skip(&definition, skip.keeping([Kept::Resource(policy.arn.clone())]));
                 continue;
             };
 
@@ -194,7 +210,7 @@ impl Export {
                 continue;
             }
             let managed = ManagedPolicy {
-                definition: Definition { stack: at.stack, address: policy.arn.clone() },
+                definition,
                 unique_id: policy.policy_id.clone(),
                 description: policy.description.clone(),
                 tags: BTreeMap::new(),
@@ -217,13 +233,13 @@ impl Export {
         }
 
         let entity = Entity {
-            definition: definition.clone(),
             unique_id: principal.unique_id.clone(),
             description: principal.description.clone(),
             tags: principal.tags.iter().map(|tag| (tag.key.clone(), tag.value.clone())).collect(),
             boundary_arn: principal.permissions_boundary.as_ref().and_then(|it| it.permissions_boundary_arn.clone()),
             trust: principal.assume_role_policy_document.as_ref().map(|document| document.0.clone()),
             session_seconds_max: principal.max_session_duration,
+            ..Entity::new(definition.clone(), &principal.arn)
         };
         let Some(holder) = inventory.define_holder(kind, &principal.arn, entity) else {
             return;
@@ -245,25 +261,23 @@ impl Export {
 fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, inventory: &mut Inventory) {
     let report = &mut inventory.report;
     let Some(place) = KeyPlace::parse(&exported.key_arn) else {
-        return report.key_gap(at, GapKind::Key, &[], Some(region), "Keyrum cannot load a key with this ARN");
+        return report
+            .skip(at, Skip::gap(GapKind::Key, "Keyrum cannot load a key with this ARN").of_keys([], Some(region)));
     };
     let id = place.key.id;
     if place.arn() != exported.key_arn {
-        report.warn(at, &format!("AWS has no IDs of this form, so the key gets the ID {id}"));
+        let warning = format!("AWS has no IDs of this form, so the key gets the ID {id}");
+        report.skip_with_warning(at, Skip::harmless(Harmless::NoEffectInAws), &warning);
     }
 
     let described = exported.key_metadata.as_ref().ok_or_else(|| why_absent("DescribeKey", &exported.unreadable));
     let mut key = match described.and_then(|metadata| key_of(metadata, at, region)) {
         Ok(key) => key,
         Err(cause) => {
-            report.leave_undetermined(place.arn());
-            return report.key_gap(
-                at,
-                GapKind::Key,
-                &[id],
-                Some(region),
-                &format!("it is not loaded, because {cause}"),
-            );
+            // A state may define the key, but does not have all of its grants.
+            let kept = [Kept::Resource(place.arn()), Kept::Part(place.arn(), Part::Grant(None))];
+            return report
+                .skip(at, place.gap(GapKind::Key, format!("it is not loaded, because {cause}")).keeping(kept));
         }
     };
 
@@ -275,14 +289,18 @@ fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, invento
     }
 
     // `keys` reports a missing policy.
-    for (is_absent, what, operation) in
-        [(exported.grants.is_none(), "grants", "ListGrants"), (lacks_tags, "tags", "ListResourceTags")]
-    {
+    for (is_absent, what, operation, part) in [
+        (exported.grants.is_none(), "grants", "ListGrants", Part::Grant(None)),
+        (lacks_tags, "tags", "ListResourceTags", Part::Tags),
+    ] {
         if is_absent {
             let reason = format!("its {what} are unknown, because {}", why_absent(operation, &exported.unreadable));
-            report.key_gap(at, GapKind::KeySettings, &[id], Some(region), &reason);
-            report.leave_undetermined(place.arn());
+            report.skip(at, place.gap(GapKind::KeySettings, reason).keeping([Kept::Part(place.arn(), part)]));
         }
+    }
+    for grant in exported.grants.iter().flatten() {
+        let known = ["EncryptionContextEquals", "EncryptionContextSubset", "SourceArn"];
+        inventory.note_other_constraints(at, &place, &grant.constraints, &known);
     }
 
     key.policy = exported.policy.as_ref().map(|document| document.0.clone());
@@ -316,8 +334,9 @@ fn key_of(metadata: &KeyMetadata, at: &Definition, region: &Region) -> Result<Ke
     let origin = Origin::from_name(origin).ok_or_else(|| unknown("origin", origin))?;
 
     let state = match metadata.key_state.as_str() {
+        // A new replica of an imported key has no material yet.
+        "PendingImport" | "Creating" if origin == Origin::External => WantedState::PendingImport,
         "Enabled" | "Creating" | "Updating" => WantedState::Enabled,
-        "PendingImport" if origin == Origin::External => WantedState::PendingImport,
         "Disabled" | "Unavailable" | "PendingImport" => WantedState::Disabled,
         "PendingDeletion" | "PendingReplicaDeletion" => WantedState::PendingDeletion,
         other => return Err(unknown("state", other)),

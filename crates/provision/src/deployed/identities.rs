@@ -1,51 +1,55 @@
 //! Builds the managed policies, users and roles of an inventory, and the notes about policies whose *holder*, the role,
 //! user or group, is defined elsewhere.
 //!
-//! Deviation: as for templates, a group is not created. Each of its members gets the group's policies instead.
-//!
 //! Deviation: an AWS managed policy that Keyrum does not ship becomes a policy of the account, with the document from
 //! the export: `AmazonDocDBFullAccess` becomes `/aws-managed/AmazonDocDBFullAccess@aws`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::PolicyKind;
-use keyrum_control::failover::{DetachedPolicy, Note, Origin, UnknownValue};
-use keyrum_state::{
-    IamSettings, Identity, ManagedPolicy, PolicyArn, PolicyVersion, Role, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN,
-    StoredPolicy, User, aws_policies,
-};
-use keyrum_types::{AccountId, UnixMillis, partition_of};
+use keyrum_control::failover::{Note, Origin, UnknownValue};
+use keyrum_state::{Identity, PolicyArn, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, aws_policies};
+use keyrum_types::{AccountId, partition_of};
 
-use super::inventory::{self, Entity, Holder, HolderKind, HolderName, InlinePolicy, Inventory};
+use super::inventory::{Entity, Holder, Inventory, ManagedPolicy};
 use super::repair::{allowing_nothing, make_readable, policy_concerns_kms, without_other_services};
 use super::report::{Definition, Report};
 use crate::catalog::{MANAGED_POLICY, ROLE, USER};
+use crate::holders::{CopyNames, HolderKind, HolderName, InlinePolicy, flatten};
 use crate::position::Position;
-
-/// The placeholder for the creation time, which `install` sets.
-const UNSET: UnixMillis = UnixMillis(0);
+use crate::skip::{Harmless, Kept, Part, Skip};
 
 /// Returns the inventory's managed policies, users and roles, in this order. `others` are the templates' identities.
 pub(super) fn build(inventory: &mut Inventory, others: &[(Position, Identity)]) -> Vec<(Position, Identity)> {
-    let Inventory { holders, policies, aws_documents, report, .. } = inventory;
+    join_template_groups(inventory);
+    note_groups(inventory);
+
+    let Inventory { holders, template_holders, policies, aws_documents, report, .. } = inventory;
     let of_templates = others.iter().filter_map(|(_, identity)| match identity {
         Identity::Policy(policy) => Some((policy.account, format!("{}{}", policy.path, policy.name))),
         _ => None,
     });
     let mut builder = Builder { report, aws_documents, available: of_templates.collect(), identities: Vec::new() };
     for (arn, policy) in policies.iter() {
-        builder.add_policy(arn, policy, &policy.definition);
+        builder.add_policy(arn, policy.clone(), &policy.definition);
     }
 
     let mut principals = Vec::new();
-    let groups_with_members = BTreeSet::from_iter(holders.values().flat_map(|holder| holder.groups.keys()));
-    for (name, holder) in holders.iter().filter(|(name, _)| !groups_with_members.contains(name)) {
-        let permissions = builder.with_groups(holder, holders);
-        match &holder.entity {
-            Some(entity) if name.kind != HolderKind::Group => {
-                principals.push(builder.principal(name, &holder.arn, entity, permissions));
+    for (name, mut holder) in flatten(holders, CopyNames::AsWritten) {
+        // A policy without a holder is only for the failover check.
+        if !holder.is_created(&name) && !template_holders.contains_key(&name) {
+            holder.inline.retain(|_, policy| policy_concerns_kms(&policy.document));
+        }
+        builder.complete_policies(&name, &mut holder);
+
+        if !holder.is_created(&name) {
+            for (definition, policy) in holder.detached(|definition| builder.report.position(definition)) {
+                builder.report.note(definition, Note::DetachedPolicy(policy));
             }
-            _ => builder.detach(name.account, &holder.arn, permissions),
+        } else if let Some(entity) = &mut holder.entity {
+            builder.complete_entity(&name, &holder.arn, entity);
+            let at = builder.report.position(&entity.definition);
+            principals.extend(holder.into_identity(&name).map(|identity| (at, identity)));
         }
     }
 
@@ -53,10 +57,57 @@ pub(super) fn build(inventory: &mut Inventory, others: &[(Position, Identity)]) 
     builder.identities
 }
 
-/// The policies of a holder, including those of its groups.
-struct Permissions {
-    inline: BTreeMap<String, InlinePolicy>,
-    attached: BTreeMap<String, Definition>,
+/// Connects the states to the templates' groups: their members get the policies that states give those groups, and the
+/// members that states add get the templates' policies.
+fn join_template_groups(Inventory { holders, template_holders, .. }: &mut Inventory) {
+    for (name, user) in template_holders.iter() {
+        for group in user.groups.keys() {
+            let Some(Holder { inline, attached, .. }) = holders.get(group) else { continue };
+            let given = inline.values().map(|policy| &policy.definition).chain(attached.values()).next().cloned();
+            let member = holders.entry(name.clone()).or_insert_with(|| Holder::new(user.arn.clone()));
+            member.groups.extend(given.map(|definition| (group.clone(), definition)));
+        }
+    }
+
+    let is_new = |user: &HolderName, group: &HolderName| {
+        template_holders.get(user).is_none_or(|it| !it.groups.contains_key(group))
+    };
+    let mut joined = Vec::new();
+    for (user, holder) in holders.iter() {
+        for (name, membership) in holder.groups.iter().filter(|(group, _)| is_new(user, group)) {
+            joined.extend(template_holders.get(name).map(|group| (user.clone(), group.policies_as(membership))));
+        }
+    }
+    for (user, group) in joined {
+        // The group's other members have these policies already, so only this one may get them.
+        let name = HolderName::new(HolderKind::Group, user.account, &group.arn);
+        let membership = group.inline.values().map(|it| &it.definition).chain(group.attached.values()).next().cloned();
+        if let Some(membership) = membership {
+            holders.entry(user).and_modify(|user| _ = user.groups.insert(name.clone(), membership));
+            holders.insert(name, group);
+        }
+    }
+}
+
+/// Passes what is unknown about each group on to its members.
+fn note_groups(Inventory { holders, template_holders, report, .. }: &mut Inventory) {
+    for user in holders.values() {
+        for (name, membership) in &user.groups {
+            let group = &holders[name];
+            let parts = report.unknown_parts(&group.arn).map(|part| CopyNames::AsWritten.part(&group.arn, part));
+            let kept = Vec::from_iter(parts.map(|part| Kept::Part(user.arn.clone(), part)));
+
+            let is_of_template = HolderName::of_arn(&group.arn).is_some_and(|it| template_holders.contains_key(&it));
+            let skip = if group.entity.is_some() || is_of_template {
+                Skip::harmless(Harmless::CoveredElsewhere)
+            } else {
+                let group = group.arn.rsplit('/').next().unwrap_or_default();
+                let reason = format!("no loaded file defines the group {group}, so its policies are unknown");
+                Skip::permissions(Some(&user.arn), reason)
+            };
+            report.skip(membership, skip.keeping(kept));
+        }
+    }
 }
 
 /// The managed policies that have been built so far.
@@ -81,38 +132,27 @@ impl Builder<'_> {
     }
 
     /// Returns an identity policy in a form that Keyrum can evaluate. `principal` is its holder, if it has only one.
-    fn readable(&mut self, definition: &Definition, principal: Option<&str>, text: &str) -> StoredPolicy {
+    fn readable(&mut self, definition: &Definition, principal: Option<&str>, text: &str) -> String {
         let readable = make_readable(text, PolicyKind::Identity);
         if let Some(flaw) = readable.flaw.filter(|_| !readable.is_exact) {
             let reason = format!("Keyrum cannot evaluate all of its policy ({flaw})");
-            self.report.permissions_gap(definition, principal, &reason);
+            self.report.skip(definition, Skip::permissions(principal, reason));
         }
-        StoredPolicy::new(readable.text)
+        readable.text
     }
 
     /// Adds a customer managed policy, which the catalog lists as the resource `listed_as`.
-    fn add_policy(&mut self, arn: &str, policy: &inventory::ManagedPolicy, listed_as: &Definition) {
+    fn add_policy(&mut self, arn: &str, mut policy: ManagedPolicy, listed_as: &Definition) {
         let definition = &policy.definition;
         let Some(PolicyArn { account: Some(account), path, name, .. }) = PolicyArn::parse(arn) else {
-            return self.report.permissions_gap(definition, None, "Keyrum cannot load a policy with this ARN");
+            return self.report.skip(definition, Skip::permissions(None, "Keyrum cannot load a policy with this ARN"));
         };
 
-        let version = PolicyVersion { document: self.readable(definition, None, &policy.document), created: UNSET };
-        let policy = ManagedPolicy {
-            account,
-            path: path.to_owned(),
-            name: name.to_owned(),
-            id: self.unique_id(definition, policy.unique_id.as_deref(), "ANPA", arn),
-            created: UNSET,
-            description: policy.description.clone(),
-            tags: policy.tags.clone(),
-            versions: [(1, version)].into(),
-            default_version: 1,
-            last_version: 1,
-        };
+        policy.document = self.readable(definition, None, &policy.document);
+        policy.unique_id = Some(self.unique_id(definition, policy.unique_id.as_deref(), "ANPA", arn));
         self.available.insert((account, format!("{path}{name}")));
         self.report.define(listed_as, MANAGED_POLICY, arn);
-        self.identities.push((self.report.position(definition), Identity::Policy(policy)));
+        self.identities.push((self.report.position(definition), policy.into_identity(account, path, name)));
     }
 
     /// Returns the ARN under which a holder of `account` gets a managed policy, or `None` if no file has that policy.
@@ -132,35 +172,16 @@ impl Builder<'_> {
         let path_and_name = format!("/aws-managed/{name:.124}@aws");
         let copy_arn = format!("arn:{partition}:iam::{account}:policy{path_and_name}");
         if !self.available.contains(&(account, path_and_name)) {
-            let copy = inventory::ManagedPolicy {
+            let copy = ManagedPolicy {
                 definition: Definition { address: arn.to_owned(), ..attachment.clone() },
                 unique_id: None,
                 description: Some(format!("The KMS, IAM and STS permissions of {arn}")),
                 tags: BTreeMap::new(),
                 document: without_other_services(document),
             };
-            self.add_policy(&copy_arn, &copy, &Definition { address: copy_arn.clone(), ..attachment.clone() });
+            self.add_policy(&copy_arn, copy, &Definition { address: copy_arn.clone(), ..attachment.clone() });
         }
         Some(copy_arn)
-    }
-
-    /// Returns a holder's policies, together with those of its groups. The inline policy `extra` of the group `team`
-    /// becomes `team@extra`.
-    fn with_groups(&mut self, holder: &Holder, holders: &BTreeMap<HolderName, Holder>) -> Permissions {
-        let mut permissions = Permissions { inline: holder.inline.clone(), attached: holder.attached.clone() };
-        for (name, membership) in &holder.groups {
-            let group = &holders[name];
-            let group_name = group.arn.rsplit('/').next().unwrap_or_default();
-            if group.entity.is_none() {
-                let reason = format!("no loaded file defines the group {group_name}, so its policies are unknown");
-                self.report.permissions_gap(membership, Some(&holder.arn), &reason);
-            }
-
-            let inline = group.inline.iter().map(|(name, policy)| (format!("{group_name}@{name}"), policy.clone()));
-            permissions.inline.extend(inline);
-            permissions.attached.extend(group.attached.clone());
-        }
-        permissions
     }
 
     /// Works like [`resolve`](Self::resolve), and reports a policy that no file has. `value` is its purpose.
@@ -174,131 +195,73 @@ impl Builder<'_> {
     ) -> Option<String> {
         let resolved = self.resolve(account, arn, attachment);
         if resolved.is_none() {
-            let late = self.report.late_policies.contains(arn).then_some(value);
-            let reason = match late {
-                Some(_) => format!("the plan does not know the document of {arn}"),
-                None => format!("the document of {arn} is unknown; load the file that defines it"),
-            };
             let principal = Some(holder).filter(|holder| !holder.contains(":group/"));
-            self.report.late_permissions_gap(attachment, principal, &reason, late);
+            let skip = if self.report.late_policies.contains(arn) {
+                Skip::permissions(principal, format!("the plan does not know the document of {arn}")).late(value)
+            } else {
+                Skip::permissions(principal, format!("the document of {arn} is unknown; load the file that defines it"))
+            };
+            let attached = Kept::Part(holder.to_owned(), Part::AttachedPolicy(Some(arn.to_owned())));
+            self.report.skip(attachment, skip.keeping([attached, Kept::Resource(arn.to_owned())]));
         }
         resolved
     }
 
-    /// Passes the policies of a holder that is not created to the failover check.
-    fn detach(&mut self, account: AccountId, holder: &str, permissions: Permissions) {
-        let mut detached = Vec::new();
-        for (name, InlinePolicy { definition, document }) in permissions.inline {
-            if policy_concerns_kms(&document) {
-                let document = self.readable(&definition, None, &document).text().to_owned();
-                let origin =
-                    Origin { arn: holder.to_owned(), policy: Some(name.clone()), address: definition.address.clone() };
-                self.report.note(&definition, Note::Origin(origin));
-                detached.push((definition, name, Some(document)));
+    /// Makes a holder's inline policies readable, and resolves its attached ones. Notes which resource has defined each.
+    fn complete_policies(&mut self, name: &HolderName, holder: &mut Holder) {
+        let principal = holder.is_created(name).then_some(holder.arn.as_str());
+        let own_address =
+            holder.entity.as_ref().map(|entity| &entity.definition.address).filter(|_| principal.is_some());
+        for (policy, InlinePolicy { definition, document }) in &mut holder.inline {
+            if own_address != Some(&definition.address) {
+                let address = definition.address.clone();
+                let origin = Origin { arn: holder.arn.clone(), policy: Some(policy.clone()), address };
+                self.report.note(definition, Note::Origin(origin));
             }
-        }
-        for (arn, definition) in permissions.attached {
-            if let Some(arn) = self.attachable(account, holder, &arn, &definition, UnknownValue::Policy) {
-                detached.push((definition, arn, None));
-            }
+            *document = self.readable(definition, principal, document);
         }
 
-        for (definition, name, document) in detached {
-            let source = Some(self.report.position(&definition).to_source());
-            let policy = DetachedPolicy { holder: holder.to_owned(), name, document, source };
-            self.report.note(&definition, Note::DetachedPolicy(policy));
+        for (arn, attachment) in std::mem::take(&mut holder.attached) {
+            let resolved = self.attachable(name.account, &holder.arn, &arn, &attachment, UnknownValue::Policy);
+            holder.attached.extend(resolved.map(|arn| (arn, attachment)));
         }
     }
 
-    /// Returns the inline policies of a role or user, and notes those that are resources of their own.
-    fn inline_policies(
-        &mut self,
-        arn: &str,
-        entity: &Entity,
-        inline: BTreeMap<String, InlinePolicy>,
-    ) -> BTreeMap<String, StoredPolicy> {
-        let mut policies = BTreeMap::new();
-        for (name, InlinePolicy { definition, document }) in inline {
-            if definition.address != entity.definition.address {
-                let origin =
-                    Origin { arn: arn.to_owned(), policy: Some(name.clone()), address: definition.address.clone() };
-                self.report.note(&definition, Note::Origin(origin));
-            }
-            policies.insert(name, self.readable(&definition, Some(arn), &document));
-        }
-        policies
-    }
-
-    /// Builds a role or user.
-    fn principal(
-        &mut self,
-        holder: &HolderName,
-        arn: &str,
-        entity: &Entity,
-        permissions: Permissions,
-    ) -> (Position, Identity) {
-        let account = holder.account;
+    /// Gives the own properties of a role or user the values with which it is created.
+    fn complete_entity(&mut self, name: &HolderName, arn: &str, entity: &mut Entity) {
         let definition = &entity.definition;
-        let policies = self.inline_policies(arn, entity, permissions.inline);
-
-        let mut iam = IamSettings { description: entity.description.clone(), ..IamSettings::default() };
-        for (policy, attachment) in &permissions.attached {
-            iam.attached.extend(self.attachable(account, arn, policy, attachment, UnknownValue::Policy));
-        }
         // An unknown boundary must not let the principal do more than it can in AWS.
-        iam.boundary_arn = entity.boundary_arn.as_ref().map(|boundary| {
+        if let Some(boundary) = &mut entity.boundary_arn {
             let partition = partition_of(arn).unwrap_or("aws");
-            let resolved = self.attachable(account, arn, boundary, definition, UnknownValue::Boundary);
-            resolved.unwrap_or_else(|| format!("arn:{partition}:iam::aws:policy/AWSDenyAll"))
-        });
-
-        // The ARN ends in `role/NAME` or `role/PATH/NAME`.
-        let path_and_name = &arn[arn.find('/').unwrap_or(0)..];
-        let (path, name) = path_and_name.split_at(path_and_name.rfind('/').map_or(0, |slash| slash + 1));
-        let path = path.to_owned();
-        let name = name.to_owned();
-        let tags = entity.tags.clone();
-        let at = self.report.position(definition);
-        if holder.kind == HolderKind::User {
-            self.report.define(definition, USER, arn);
-            let id = self.unique_id(definition, entity.unique_id.as_deref(), "AIDA", arn);
-            let access_keys = Vec::new();
-            let user =
-                User { account, path, name, id, created: UNSET, tags, policies, boundary: None, access_keys, iam };
-            return (at, Identity::User(user));
+            let resolved = self.attachable(name.account, arn, boundary, definition, UnknownValue::Boundary);
+            *boundary = resolved.unwrap_or_else(|| format!("arn:{partition}:iam::aws:policy/AWSDenyAll"));
         }
 
-        self.report.define(definition, ROLE, arn);
-        let seconds = entity.session_seconds_max.and_then(|seconds| u32::try_from(seconds).ok()).unwrap_or(0);
-        let role = Role {
-            account,
-            path,
-            name,
-            id: self.unique_id(definition, entity.unique_id.as_deref(), "AROA", arn),
-            created: UNSET,
-            tags,
-            trust: self.trust_policy(arn, entity),
-            policies,
-            boundary: None,
-            session_seconds_max: seconds.clamp(SESSION_SECONDS_MIN, SESSION_SECONDS_MAX),
-            iam,
-        };
-        (at, Identity::Role(role))
+        let (kind, prefix) = if name.kind == HolderKind::User { (USER, "AIDA") } else { (ROLE, "AROA") };
+        self.report.define(definition, kind, arn);
+        entity.unique_id = Some(self.unique_id(definition, entity.unique_id.as_deref(), prefix, arn));
+        if name.kind == HolderKind::Role {
+            entity.trust = Some(self.trust_policy(arn, entity));
+            entity.session_seconds_max =
+                entity.session_seconds_max.map(|it| it.clamp(SESSION_SECONDS_MIN, SESSION_SECONDS_MAX));
+        }
     }
 
-    /// Returns a role's trust policy. It decides no KMS request, so one that is unknown leaves no gap.
-    fn trust_policy(&mut self, arn: &str, entity: &Entity) -> StoredPolicy {
+    /// Returns a role's trust policy.
+    fn trust_policy(&mut self, arn: &str, entity: &Entity) -> String {
+        let skip = Skip::harmless(Harmless::DecidesNoRequest);
         let Some(text) = &entity.trust else {
-            self.report.warn(&entity.definition, "its trust policy is unknown, so nobody can assume the loaded role");
-            self.report.leave_undetermined(arn);
-            return StoredPolicy::new(allowing_nothing(PolicyKind::Trust));
+            let skip = skip.keeping([Kept::Part(arn.to_owned(), Part::TrustPolicy)]);
+            let warning = "its trust policy is unknown, so nobody can assume the loaded role";
+            self.report.skip_with_warning(&entity.definition, skip, warning);
+            return allowing_nothing(PolicyKind::Trust);
         };
 
         let readable = make_readable(text, PolicyKind::Trust);
         if let Some(flaw) = readable.flaw {
-            let text = format!("the parts of its trust policy that Keyrum cannot evaluate allow nothing ({flaw})");
-            self.report.warn(&entity.definition, &text);
+            let warning = format!("the parts of its trust policy that Keyrum cannot evaluate allow nothing ({flaw})");
+            self.report.skip_with_warning(&entity.definition, skip, &warning);
         }
-        StoredPolicy::new(readable.text)
+        readable.text
     }
 }

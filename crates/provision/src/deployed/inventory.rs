@@ -16,11 +16,18 @@ use keyrum_types::{
     AccountId, AliasName, Arn, GrantId, KeyId, KeySpec, KeyUsage, Origin, Region, Resource, RotationDays,
     account_id_of, alias_arn, key_arn, partition_of,
 };
+use serde_json::Value;
 use twox_hash::XxHash3_128;
 
 use super::report::{Definition, Report};
 use crate::catalog::ALIAS;
 use crate::description::WantedState;
+use crate::holders::{self, HolderKind, HolderName, Holders};
+use crate::skip::{Harmless, Kept, Skip};
+
+pub(super) type Holder = holders::Holder<Definition>;
+pub(super) type Entity = holders::Entity<Definition>;
+pub(super) type ManagedPolicy = holders::ManagedPolicy<Definition>;
 
 /// Everything that the files define.
 #[derive(Default)]
@@ -28,7 +35,15 @@ pub(super) struct Inventory {
     pub(super) keys: BTreeMap<KeyPlace, Key>,
     /// The replicas that a key lists, which must be unchecked if no file defines them.
     pub(super) listed_replicas: Vec<(Definition, KeyPlace)>,
-    pub(super) holders: BTreeMap<HolderName, Holder>,
+    pub(super) holders: Holders<Definition>,
+    /// The holders that templates define.
+    pub(super) template_holders: Holders<()>,
+    /// The last resource of its own that has given a holder a policy or group.
+    pub(super) givers: BTreeMap<(HolderName, Held), Definition>,
+    /// The removals of what another resource has given. One that no changed resource undoes is a gap.
+    pub(super) removals: Vec<Removal>,
+    /// The service of each VPC endpoint, by the endpoint's ID.
+    pub(super) endpoint_services: BTreeMap<String, String>,
     /// The customer managed policies, by ARN.
     pub(super) policies: BTreeMap<String, ManagedPolicy>,
     /// The documents of AWS managed policies, by ARN.
@@ -81,6 +96,11 @@ impl KeyPlace {
     pub(super) fn arn(&self) -> String {
         key_arn(&self.region, self.key.account, self.key.id)
     }
+
+    /// Returns a gap about this key.
+    pub(super) fn gap(&self, kind: GapKind, reason: impl Into<String>) -> Skip {
+        Skip::gap(kind, reason).of_keys([self.key.id], Some(&self.region))
+    }
 }
 
 /// Parses a key ID. The emulator moto puts a UUID's hyphens into that of a multi-Region key.
@@ -123,86 +143,83 @@ pub(super) fn grant_principal(name: &str) -> GrantPrincipal {
     if is_service_name(name) { GrantPrincipal::Service(name.to_owned()) } else { GrantPrincipal::Aws(name.to_owned()) }
 }
 
-/// What a holder is.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum HolderKind {
-    Group,
-    User,
-    Role,
+/// Something that a holder has.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Held {
+    /// The inline policy with this name.
+    Inline(String),
+    /// The managed policy with this ARN.
+    Attached(String),
+    Group(HolderName),
 }
 
-impl HolderKind {
-    /// Returns the word for it in ARNs, and in the names of Terraform's types and attributes.
-    pub(super) fn word(self) -> &'static str {
+impl Held {
+    pub(super) fn all_in<D>(holder: &holders::Holder<D>) -> impl Iterator<Item = Self> {
+        let inline = holder.inline.keys().cloned().map(Self::Inline);
+        let attached = holder.attached.keys().cloned().map(Self::Attached);
+        inline.chain(attached).chain(holder.groups.keys().cloned().map(Self::Group))
+    }
+
+    pub(super) fn is_in(&self, holder: &Holder) -> bool {
+        Self::all_in(holder).any(|held| held == *self)
+    }
+
+    pub(super) fn remove_from(&self, holder: &mut Holder) {
         match self {
-            Self::Group => "group",
-            Self::User => "user",
-            Self::Role => "role",
+            Self::Inline(name) => _ = holder.inline.remove(name),
+            Self::Attached(arn) => _ = holder.attached.remove(arn),
+            Self::Group(group) => _ = holder.groups.remove(group),
         }
     }
 }
 
-/// Identifies a holder. Its kind comes first, so that all users precede all roles.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct HolderName {
-    pub(super) kind: HolderKind,
-    pub(super) account: AccountId,
-    /// The name in lowercase, because IAM ignores its case.
-    pub(super) name: String,
-}
-
-impl HolderName {
-    pub(super) fn new(kind: HolderKind, account: AccountId, name: &str) -> Self {
-        Self { kind, account, name: name.to_ascii_lowercase() }
-    }
-}
-
-/// A role, user or group that a file defines, or gives a policy.
-pub(super) struct Holder {
-    /// The ARN. Without an `entity`, the path is omitted unless a data source has it.
-    pub(super) arn: String,
-    /// The holder's own properties, or `None` if no file defines it.
-    pub(super) entity: Option<Entity>,
-    /// The inline policies, by name.
-    pub(super) inline: BTreeMap<String, InlinePolicy>,
-    /// The ARNs of the attached policies, each with the place that attaches it.
-    pub(super) attached: BTreeMap<String, Definition>,
-    /// The groups of a user, each with the place that adds the user to it.
-    pub(super) groups: BTreeMap<HolderName, Definition>,
-}
-
-/// The properties of a role, user or group, apart from its policies.
-pub(super) struct Entity {
-    pub(super) definition: Definition,
-    pub(super) unique_id: Option<String>,
-    pub(super) description: Option<String>,
-    pub(super) tags: BTreeMap<String, String>,
-    pub(super) boundary_arn: Option<String>,
-    /// A role's trust policy, or `None` if it is unknown.
-    pub(super) trust: Option<String>,
-    pub(super) session_seconds_max: Option<u64>,
-}
-
-/// An inline policy.
-#[derive(Clone)]
-pub(super) struct InlinePolicy {
-    pub(super) definition: Definition,
-    pub(super) document: String,
-}
-
-/// A customer managed policy.
-pub(super) struct ManagedPolicy {
-    pub(super) definition: Definition,
-    pub(super) unique_id: Option<String>,
-    pub(super) description: Option<String>,
-    pub(super) tags: BTreeMap<String, String>,
-    pub(super) document: String,
+/// One resource takes from a holder what another gives it.
+pub(super) struct Removal {
+    pub(super) remover: Definition,
+    pub(super) giver: Definition,
+    pub(super) holder: HolderName,
+    pub(super) held: Held,
 }
 
 impl Inventory {
-    /// Returns an inventory with only the accounts and the report of this one.
+    /// Returns an inventory with only the accounts, the templates' holders and the report of this one.
     pub(super) fn without_resources(&self) -> Self {
-        Self { accounts: self.accounts.clone(), report: self.report.clone(), ..Self::default() }
+        Self {
+            accounts: self.accounts.clone(),
+            template_holders: self.template_holders.clone(),
+            report: self.report.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the ARN of a role or user, or `None` for a group, whose members may be any.
+    pub(super) fn principal(&self, name: &HolderName) -> Option<&str> {
+        self.holders.get(name).filter(|_| name.kind != HolderKind::Group).map(|holder| holder.arn.as_str())
+    }
+
+    /// Adds the gap of two resources that disagree about what a holder has.
+    pub(super) fn report_removal(&mut self, Removal { remover, giver, holder, held }: &Removal) {
+        let (Held::Inline(name) | Held::Attached(name) | Held::Group(HolderName { name, .. })) = held;
+        let reason = format!("it removes {name}, which {} gives, and either may be in effect", giver.address);
+        let skip = Skip::permissions(self.principal(holder), reason);
+        self.report.skip(remover, skip);
+    }
+
+    /// Adds a gap if a grant's `constraints` have a member that is set, and not among the `known` ones.
+    pub(super) fn note_other_constraints(
+        &mut self,
+        at: &Definition,
+        key: &KeyPlace,
+        constraints: &Value,
+        known: &[&str],
+    ) {
+        let is_set = |value: &Value| !matches!(value.to_string().as_str(), "null" | "{}" | "[]" | "\"\"");
+        for (name, value) in constraints.as_object().into_iter().flatten() {
+            if is_set(value) && !known.contains(&name.as_str()) {
+                let reason = format!("Keyrum does not evaluate the grant constraint {name}");
+                self.report.skip(at, key.gap(GapKind::KeySettings, reason));
+            }
+        }
     }
 
     /// Returns whether an export shows all of the resource with an ARN, or that there is none.
@@ -230,9 +247,9 @@ impl Inventory {
             let text = format!("{} defines this key with other settings, which are used", winner.file.display());
             // Between two files of a kind, either may be right. `drift` compares a state with an export.
             if winner.format == self.report.stack(&key.definition).format {
-                self.report.key_gap(&key.definition, GapKind::KeySettings, &[place.key.id], Some(&place.region), &text);
+                self.report.skip(&key.definition, place.gap(GapKind::KeySettings, text));
             } else {
-                self.report.warn(&key.definition, &text);
+                self.report.skip_with_warning(&key.definition, Skip::harmless(Harmless::CoveredElsewhere), &text);
             }
         }
         first.grants.extend(key.grants);
@@ -249,18 +266,12 @@ impl Inventory {
     pub(super) fn add_alias(&mut self, definition: &Definition, name: &str, target: &KeyPlace) {
         let Ok(alias) = AliasName::new(name) else {
             let reason = "Keyrum cannot load an alias of this name";
-            return self.report.key_gap(
-                definition,
-                GapKind::KeySettings,
-                &[target.key.id],
-                Some(&target.region),
-                reason,
-            );
+            return self.report.skip(definition, target.gap(GapKind::KeySettings, reason));
         };
         let arn = alias_arn(&target.region, target.key.account, &alias);
         let Some(key) = self.keys.get_mut(target) else {
-            self.report.leave_undetermined(arn);
-            return self.note_missing_key(definition, target.key.id, Some(&target.region));
+            let skip = missing_key(target.key.id, Some(&target.region));
+            return self.report.skip(definition, skip.keeping([Kept::Resource(arn)]));
         };
 
         if let Entry::Vacant(entry) = self.alias_targets.entry(arn) {
@@ -269,38 +280,36 @@ impl Inventory {
             key.aliases.push(alias);
         } else if !key.aliases.contains(&alias) {
             let reason = "another resource gives this alias to another key";
-            self.report.key_gap(definition, GapKind::KeySettings, &[target.key.id], Some(&target.region), reason);
+            self.report.skip(definition, target.gap(GapKind::KeySettings, reason));
         }
-    }
-
-    /// Reports that a resource refers to a key that no file defines.
-    pub(super) fn note_missing_key(&mut self, definition: &Definition, id: KeyId, region: Option<&Region>) {
-        let reason = format!("its key {id} is in no loaded state or export; load the file that defines it");
-        self.report.key_gap(definition, GapKind::Key, &[id], region, &reason);
     }
 
     /// Returns the holder with a name, which is added as undefined if it is new.
     pub(super) fn holder(&mut self, kind: HolderKind, account: AccountId, partition: &str, name: &str) -> &mut Holder {
-        self.holders.entry(HolderName::new(kind, account, name)).or_insert_with(|| Holder {
-            arn: format!("arn:{partition}:iam::{account}:{}/{name}", kind.word()),
-            entity: None,
-            inline: BTreeMap::new(),
-            attached: BTreeMap::new(),
-            groups: BTreeMap::new(),
+        self.holders.entry(HolderName::new(kind, account, name)).or_insert_with_key(|holder| {
+            let of_template = self.template_holders.get(holder).map(|holder| holder.arn.clone());
+            Holder::new(of_template.unwrap_or_else(|| format!("arn:{partition}:iam::{account}:{}/{name}", kind.word())))
         })
     }
 
     /// Defines the holder with an ARN, and returns it. If another file defines it too, the first definition counts, and
     /// the holder has the policies of both.
     pub(super) fn define_holder(&mut self, kind: HolderKind, arn: &str, entity: Entity) -> Option<&mut Holder> {
-        let parts = (account_id_of(arn), partition_of(arn), arn.rsplit_once('/'));
-        let (Some(account), Some(partition), Some((_, name))) = parts else {
-            self.report.permissions_gap(&entity.definition, None, "its ARN is malformed, so it is not loaded");
+        let (Some(account), Some(partition), true) = (account_id_of(arn), partition_of(arn), arn.contains('/')) else {
+            self.report.skip(&entity.definition, Skip::permissions(None, "its ARN is malformed, so it is not loaded"));
             return None;
         };
 
+        let name = HolderName::new(kind, account, &entity.name);
+        if let Some(first) = self.holders.get(&name).and_then(|holder| holder.entity.as_ref())
+            && (&first.path, &first.tags, &first.boundary_arn) != (&entity.path, &entity.tags, &entity.boundary_arn)
+        {
+            let skip = self.redefinition(&first.definition, &entity.definition, self.principal(&name));
+            self.report.skip(&entity.definition, skip);
+        }
+
         self.accounts.insert(account);
-        let holder = self.holder(kind, account, partition, name);
+        let holder = self.holder(kind, account, partition, &entity.name);
         if holder.entity.is_none() {
             arn.clone_into(&mut holder.arn);
             holder.entity = Some(entity);
@@ -311,6 +320,33 @@ impl Inventory {
     /// Adds a customer managed policy, unless another file has defined it.
     pub(super) fn add_policy(&mut self, arn: String, policy: ManagedPolicy) {
         self.accounts.extend(account_id_of(&arn));
+        if let Some(first) = self.policies.get(&arn)
+            && !is_same_policy(&first.document, &policy.document)
+        {
+            let skip = self.redefinition(&first.definition, &policy.definition, None);
+            self.report.skip(&policy.definition, skip);
+        }
         self.policies.entry(arn).or_insert(policy);
     }
+
+    /// Returns the skip of an identity's `second` definition, which differs from the `first`.
+    fn redefinition(&self, first: &Definition, second: &Definition, principal: Option<&str>) -> Skip {
+        // `drift` compares a state with an export, and two versions of one file are a gap as a whole.
+        if self.report.stack(first).format != self.report.stack(second).format || first.address == second.address {
+            return Skip::harmless(Harmless::CoveredElsewhere);
+        }
+        Skip::permissions(principal, format!("{} defines it differently, and either may be in effect", first.address))
+    }
+}
+
+/// Returns the gap of a resource that refers to a key which no file defines.
+pub(super) fn missing_key(id: KeyId, region: Option<&Region>) -> Skip {
+    let reason = format!("its key {id} is in no loaded state or export; load the file that defines it");
+    Skip::gap(GapKind::Key, reason).of_keys([id], region)
+}
+
+/// Returns whether two policies differ at most in how their JSON is written.
+pub(super) fn is_same_policy(one: &str, other: &str) -> bool {
+    let parse = |text: &str| serde_json::from_str::<Value>(text).ok();
+    one == other || parse(one) == parse(other)
 }

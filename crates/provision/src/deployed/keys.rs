@@ -3,7 +3,7 @@
 //! No file has key material, so each key gets random material, also if its material in AWS is imported.
 
 use keyrum_authz::PolicyKind;
-use keyrum_control::failover::GapKind;
+use keyrum_control::failover::{GapKind, UnknownValue};
 use keyrum_service::{KeySeed, RegionalSettings, RotationSeed};
 use keyrum_types::{AccountId, KeySpec, Origin};
 use serde_json::json;
@@ -13,13 +13,14 @@ use super::repair::make_readable;
 use super::report::Report;
 use crate::catalog::{KEY, REPLICA_KEY};
 use crate::description::{DescribedKey, Description, KeySource, LOCKED_POLICY, WantedKey, WantedState, symmetric_seed};
+use crate::skip::{Harmless, Kept, Part, Skip};
 
 /// Moves the inventory's keys into a description.
 pub(super) fn build(inventory: &mut Inventory, description: &mut Description) {
     let Inventory { keys, listed_replicas, report, .. } = inventory;
     for (definition, place) in listed_replicas.iter().filter(|(_, place)| !keys.contains_key(place)) {
         let reason = format!("its replica in {0} is not loaded; export {0} too", place.region);
-        report.key_gap(definition, GapKind::Key, &[place.key.id], Some(&place.region), &reason);
+        report.skip(definition, place.gap(GapKind::Key, reason));
     }
 
     // The keys are ordered by ID, so the members of a multi-Region key are adjacent.
@@ -44,13 +45,15 @@ pub(super) fn build(inventory: &mut Inventory, description: &mut Description) {
                 seed.replicas.insert(place.region.clone(), settings);
             }
 
+            // Only a resource for imported keys can give a replica the material that it needs.
+            let lacks_material = seed.origin == Origin::External && key.origin != Origin::External;
             description.wanted_keys.push(WantedKey {
                 at: report.position(&key.definition),
                 region: place.region.clone(),
                 key: place.key,
                 source: KeySource::Deployed,
                 policy: Some(policy_of(place, key, report)),
-                state: key.state,
+                state: if lacks_material { WantedState::PendingImport } else { key.state },
                 grants: key.grants.values().cloned().collect(),
             });
         }
@@ -76,7 +79,9 @@ fn seed_of<'k>(family: &'k [(KeyPlace, Key)], report: &mut Report) -> (KeySeed, 
             seed.is_imported = key.state != WantedState::PendingImport || family.len() > 1 || seed.is_assumed;
         }
         Origin::AwsCloudhsm | Origin::ExternalKeyStore => {
-            report.warn(&key.definition, "its custom key store is not loaded, so the key gets the origin AWS_KMS");
+            // Such a key has no replicas, so the loss of its Region breaks it either way.
+            let warning = "its custom key store is not loaded, so the key gets the origin AWS_KMS";
+            report.skip_with_warning(&key.definition, Skip::harmless(Harmless::DecidesNoRequest), warning);
         }
     }
 
@@ -88,8 +93,13 @@ fn seed_of<'k>(family: &'k [(KeyPlace, Key)], report: &mut Report) -> (KeySeed, 
 /// Returns the policy with which a key is loaded, and reports how that differs from the one in AWS.
 fn policy_of(place: &KeyPlace, key: &Key, report: &mut Report) -> String {
     let Some(text) = &key.policy else {
-        report.unknown_key_policy(&key.definition, &place.arn(), place.key.id, &place.region);
-        report.leave_undetermined(place.arn());
+        let skip = if report.late_policies.contains(&place.arn()) {
+            place.gap(GapKind::KeySettings, "the plan does not know its key policy").late(UnknownValue::KeyPolicy)
+        } else {
+            let reason = "its key policy is unknown, so the loaded key allows no cryptographic operation";
+            place.gap(GapKind::KeySettings, reason).lacking(UnknownValue::KeyPolicy)
+        };
+        report.skip(&key.definition, skip.keeping([Kept::Part(place.arn(), Part::KeyPolicy)]));
         return policy_without_use(place.key.account);
     };
 
@@ -98,7 +108,7 @@ fn policy_of(place: &KeyPlace, key: &Key, report: &mut Report) -> String {
         && !readable.is_exact
     {
         let reason = format!("Keyrum cannot evaluate all of its key policy ({flaw})");
-        report.key_gap(&key.definition, GapKind::KeySettings, &[place.key.id], Some(&place.region), &reason);
+        report.skip(&key.definition, place.gap(GapKind::KeySettings, reason));
     }
     readable.text
 }

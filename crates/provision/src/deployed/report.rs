@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use keyrum_control::failover::{Gap, GapCause, GapKind, Note, UnknownValue};
-use keyrum_types::{KeyId, Region, account_of, escape_for_terminal};
+use keyrum_control::failover::{GapCause, GapKind, Note, UnknownValue};
+use keyrum_types::{account_of, escape_for_terminal};
 
 use crate::catalog::{Catalog, LoadedResource, LoadedStack, StackFormat};
 use crate::position::Position;
+use crate::skip::{Kept, Part, Skip};
 use crate::target::Target;
 
 /// The most warnings, and the most gaps, that are printed at a start. The failover check lists every gap.
@@ -70,85 +71,28 @@ impl Report {
         self.catalog.stacks[definition.stack].resources.insert(definition.address.clone(), resource);
     }
 
-    pub(super) fn note_skipped(&mut self, stack: usize, count: usize) {
-        *self.skipped.entry(stack).or_default() += count;
+    /// Records that a resource is not loaded, or not as it is in AWS. The reason of a gap follows the address.
+    pub(super) fn skip(&mut self, definition: &Definition, skip: Skip) {
+        self.skip_as(&definition.address, definition, skip);
     }
 
-    /// Adds a warning, whose `text` follows the address.
-    pub(super) fn warn(&mut self, definition: &Definition, text: &str) {
-        let text = escape_for_terminal(&format!("{}: {text}", definition.address)).into_owned();
-        self.catalog.warnings.push((self.position(definition), text));
+    /// Works like [`skip`](Self::skip), for a gap that has another name than the address.
+    pub(super) fn skip_as(&mut self, name: &str, definition: &Definition, skip: Skip) {
+        *self.skipped.entry(definition.stack).or_default() += usize::from(skip.is_of_other_service());
+        let skip = skip.with(|gap| gap.reason = after_address(definition, &gap.reason));
+        let (root_stack, at) = (self.stack(definition).root_stack.clone(), self.position(definition));
+        self.catalog.skip(&root_stack, name, &at, skip);
+    }
+
+    /// Works like [`skip`](Self::skip), and also prints a warning, whose `text` follows the address.
+    pub(super) fn skip_with_warning(&mut self, definition: &Definition, skip: Skip, text: &str) {
+        self.catalog.warnings.push((self.position(definition), after_address(definition, text)));
+        self.skip(definition, skip);
     }
 
     pub(super) fn note(&mut self, definition: &Definition, note: Note) {
         let root_stack = self.stack(definition).root_stack.clone();
         self.catalog.add_note(&root_stack, note);
-    }
-
-    /// Adds a gap about keys, or about any key if there are none. Its `reason` follows the address.
-    pub(super) fn key_gap(
-        &mut self,
-        definition: &Definition,
-        kind: GapKind,
-        keys: &[KeyId],
-        region: Option<&Region>,
-        reason: &str,
-    ) {
-        self.late_key_gap(definition, kind, keys, region, reason, None);
-    }
-
-    /// Works like [`key_gap`](Self::key_gap). If there is a `late` value, a plan's apply reveals it, and closes the gap.
-    pub(super) fn late_key_gap(
-        &mut self,
-        definition: &Definition,
-        kind: GapKind,
-        keys: &[KeyId],
-        region: Option<&Region>,
-        reason: &str,
-        late: Option<UnknownValue>,
-    ) {
-        let keys = keys.iter().map(KeyId::to_string).collect();
-        let gap = Gap { keys, region: region.cloned(), ..self.gap(definition, kind, reason) };
-        self.add_gap(definition, gap, late);
-    }
-
-    /// Adds the gap of a key that is loaded with a placeholder for its policy.
-    pub(super) fn unknown_key_policy(&mut self, definition: &Definition, arn: &str, id: KeyId, region: &Region) {
-        let (cause, reason) = if self.late_policies.contains(arn) {
-            (GapCause::KnownAfterApply, "the plan does not know its key policy")
-        } else {
-            (GapCause::NotLoaded, "its key policy is unknown, so the loaded key allows no cryptographic operation")
-        };
-        let gap = Gap {
-            cause,
-            value: Some(UnknownValue::KeyPolicy),
-            keys: vec![id.to_string()],
-            region: Some(region.clone()),
-            ..self.gap(definition, GapKind::KeySettings, reason)
-        };
-        self.note(definition, Note::Gap(gap));
-    }
-
-    /// Adds a gap about the permissions of a role or user, or of any. Its `reason` follows the address.
-    pub(super) fn permissions_gap(&mut self, definition: &Definition, principal: Option<&str>, reason: &str) {
-        self.late_permissions_gap(definition, principal, reason, None);
-    }
-
-    /// Works like [`permissions_gap`](Self::permissions_gap), with the `late` value that a plan's apply reveals, if any.
-    pub(super) fn late_permissions_gap(
-        &mut self,
-        definition: &Definition,
-        principal: Option<&str>,
-        reason: &str,
-        late: Option<UnknownValue>,
-    ) {
-        let gap = Gap { principal: principal.map(str::to_owned), ..self.gap(definition, GapKind::Permissions, reason) };
-        self.add_gap(definition, gap, late);
-    }
-
-    fn add_gap(&mut self, definition: &Definition, gap: Gap, late: Option<UnknownValue>) {
-        let cause = if late.is_some() { GapCause::KnownAfterApply } else { gap.cause };
-        self.note(definition, Note::Gap(Gap { cause, value: late, ..gap }));
     }
 
     /// Lets `--accept-gap` name a resource, even if it leaves no gap.
@@ -160,60 +104,24 @@ impl Report {
     pub(super) fn rival_file(&mut self, one: &Definition, other: &Definition) {
         let files = [one, other].map(|definition| self.stack(definition).file.display().to_string());
         let reason = format!("{} are different versions of the same resources; load only one", files.join(" and "));
-        let gap = Gap { cause: GapCause::RivalFile, ..self.gap(one, GapKind::KeySettings, &reason) };
-        self.note(one, Note::Gap(gap));
+        self.skip(one, Skip::gap(GapKind::KeySettings, reason).caused_by(GapCause::RivalFile));
     }
 
     /// Warns that a file has no resources, and adds a gap, because the right file could change any key's verdict.
     pub(super) fn empty_file(&mut self, file: &Definition) {
         let reason = "it has no resources; if it should, write it again in the module's directory and workspace";
-        self.warn(file, reason);
-        let gap = Gap { cause: GapCause::EmptyFile, ..self.gap(file, GapKind::KeySettings, reason) };
-        self.note(file, Note::EmptyFile(gap));
-    }
-
-    /// Notes that the account in the ARN of a role, user, group or managed policy is a guess.
-    pub(super) fn guessed_account(&mut self, definition: &Definition, arn: &str) {
-        let reason = format!(
-            "its file shows no account, so {arn} was assumed, but the key admits another account; add the data source \
-             aws_caller_identity to its module"
-        );
-        let gap = Gap {
-            cause: GapCause::GuessedAccount,
-            principal: Some(arn.to_owned()),
-            ..self.gap(definition, GapKind::Permissions, &reason)
-        };
-        self.note(definition, Note::GuessedAccount(gap));
-    }
-
-    /// Notes that a policy allows the use of a key which no file defines.
-    pub(super) fn undefined_key(&mut self, policy: &Definition, arn: String, id: KeyId, region: Region) {
-        let reason = format!("it allows the use of {arn}, which no loaded file defines; load the state that has it");
-        let gap = Gap { cause: GapCause::UndefinedKey, ..self.gap(policy, GapKind::Key, &reason) };
-        self.note(
-            policy,
-            Note::UndefinedKey(Gap { name: arn, keys: vec![id.to_string()], region: Some(region), ..gap }),
-        );
-    }
-
-    fn gap(&self, definition: &Definition, kind: GapKind, reason: &str) -> Gap {
-        let reason = escape_for_terminal(&format!("{}: {reason}", definition.address)).into_owned();
-        Gap { source: Some(self.position(definition).to_source()), ..Gap::new(&definition.address, kind, reason) }
-    }
-
-    /// Keeps an update from changing or removing the resource with an ARN, which the files describe only in part.
-    pub(super) fn leave_undetermined(&mut self, arn: impl Into<String>) {
-        self.catalog.undetermined.insert(arn.into());
-    }
-
-    /// Keeps an update from removing any resource whose ARN has this start.
-    pub(super) fn leave_unlisted(&mut self, arn_start: String) {
-        self.catalog.unlisted.push(arn_start);
+        let skip = Skip::gap(GapKind::KeySettings, reason).caused_by(GapCause::EmptyFile);
+        self.skip_with_warning(file, skip.keeping([Kept::Stack(self.stack(file).target())]), reason);
     }
 
     /// Returns whether the files leave open what the resource with an ARN is, or whether it exists.
     pub(super) fn may_have(&self, arn: &str) -> bool {
-        self.catalog.may_have(arn)
+        self.catalog.unknown.may_have(arn) || self.catalog.unknown.parts.contains_key(arn)
+    }
+
+    /// Returns the parts of the resource with an ARN that the files do not show.
+    pub(super) fn unknown_parts(&self, arn: &str) -> impl Iterator<Item = &Part> + use<'_> {
+        self.catalog.unknown.parts.get(arn).into_iter().flatten()
     }
 
     /// Returns the catalog, and the summary for the user.
@@ -242,6 +150,10 @@ impl Report {
         }
         (self.catalog, summary)
     }
+}
+
+fn after_address(definition: &Definition, text: &str) -> String {
+    escape_for_terminal(&format!("{}: {text}", definition.address)).into_owned()
 }
 
 /// Returns a stack's line in the summary, with its accounts and the number of resources of each type.

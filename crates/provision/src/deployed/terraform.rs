@@ -4,24 +4,27 @@
 //! A [`Reading`] then passes the instances to `kms` and `iam` in these steps:
 //!
 //! 1. [`define`](Reading::define) adds the keys, roles, users, groups and managed policies.
-//! 2. [`retract`](Reading::retract) removes what their attributes still list, although it is gone or about to go.
-//! 3. [`attach`](Reading::attach) applies the resources that refer to them, such as grants and attachments.
-//! 4. [`add_aliases`](Reading::add_aliases) adds the aliases.
+//! 2. [`attach`](Reading::attach) applies the existing resources that refer to them, such as grants and attachments.
+//! 3. [`retract`](Reading::retract) removes what a plan deletes or changes.
+//! 4. [`attach`](Reading::attach) applies the resources that a plan creates or changes.
+//! 5. [`finish`](Reading::finish) applies the aliases and exclusive lists, and judges the resources that are not read.
 //!
-//! Each step runs for all files before the next, except that the states take steps 2 and 3 before the plans do.
+//! Each step runs for all files before the next.
 //! `organization` then reads the resources of AWS Organizations in all files together.
 
 use std::collections::BTreeSet;
 
-use keyrum_control::failover::{GapKind, Note, UnknownValue};
+use keyrum_control::failover::{GapCause, GapKind, PREDICTED_POLICIES, UnknownValue};
 use keyrum_types::{AccountId, Region};
 
 use self::context::Context;
 pub(super) use self::document::State;
 use self::instance::{Instance, Kind};
-use super::inventory::{HolderKind, Inventory};
+use super::inventory::Inventory;
 use super::report::Definition;
 use crate::defaults::SeedDefaults;
+use crate::holders::HolderKind;
+use crate::skip::{Harmless, Skip};
 use crate::target::Target;
 use crate::unread::{Effect, PropertyValue, Rule};
 
@@ -29,6 +32,7 @@ mod configuration;
 mod consumers;
 mod context;
 mod document;
+mod grants;
 mod iam;
 mod instance;
 mod kms;
@@ -36,6 +40,16 @@ mod links;
 pub(super) mod organization;
 mod outlook;
 mod policy_document;
+mod removals;
+
+/// The resources that one step applies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Those of a state, and those that a plan leaves as they are.
+    Existing,
+    /// Those that a plan creates or changes.
+    Changed,
+}
 
 /// The reading of one state or plan.
 pub(super) struct Reading<'a>(Context<'a>);
@@ -74,14 +88,15 @@ impl<'a> Reading<'a> {
 
     pub(super) fn define(&self, inventory: &mut Inventory) {
         let Self(context) = self;
-        inventory.report.note_skipped(context.stack, context.state.skipped);
+        let file = context.whole_file();
+        (0..context.state.skipped).for_each(|_| inventory.report.skip(&file, Skip::harmless(Harmless::OtherService)));
         if context.state.has_failed {
-            let reason = "planning failed, so the plan is incomplete";
-            inventory.report.key_gap(&context.whole_file(), GapKind::Key, &[], None, reason);
-            inventory.report.permissions_gap(&context.whole_file(), None, reason);
+            for kind in [GapKind::Key, GapKind::Permissions] {
+                inventory.report.skip(&file, Skip::gap(kind, "planning failed, so the plan is incomplete"));
+            }
         }
         if context.state.is_empty {
-            inventory.report.empty_file(&context.whole_file());
+            inventory.report.empty_file(&file);
         }
         self.note_late_values(inventory);
         self.note_possible_gaps(inventory);
@@ -96,35 +111,22 @@ impl<'a> Reading<'a> {
                 Kind::ServiceLinkedRole => context.define_service_linked_role(instance, inventory),
                 Kind::ManagedPolicy => context.define_policy(instance, inventory),
                 Kind::Data => Context::note_path(instance, inventory),
-                Kind::Unread(rule) => self.note_unread(instance, rule, inventory),
+                Kind::Unread(Rule::Endpoint) => {
+                    let service = instance.text("id").zip(instance.text("service_name"));
+                    inventory.endpoint_services.extend(service.map(|(id, name)| (id.to_owned(), name.to_owned())));
+                }
                 _ => {}
             }
         }
     }
 
     pub(super) fn retract(&self, inventory: &mut Inventory) {
-        let Self(context) = self;
-        for instance in &context.state.instances {
-            if matches!(instance.kind, Kind::ExclusiveInline(_) | Kind::ExclusiveAttached(_)) {
-                context.retract_policies(instance, inventory);
-            }
-        }
-        for previous in &context.state.previous {
-            match previous.kind {
-                Kind::InlinePolicy(_) | Kind::Attachment(_) | Kind::Attachments => {
-                    context.retract_policies(previous, inventory);
-                }
-                Kind::Holder(kind) => context.retract_lists(previous, kind, inventory),
-                Kind::KeyPolicy => context.retract_key_policy(previous, inventory),
-                Kind::Key { .. } | Kind::Alias | Kind::Grant => context.note_deletion(previous, inventory),
-                _ => {}
-            }
-        }
+        self.0.state.previous.iter().for_each(|previous| self.0.retract(previous, inventory));
     }
 
-    pub(super) fn attach(&self, inventory: &mut Inventory) {
+    pub(super) fn attach(&self, stage: Stage, inventory: &mut Inventory) {
         let Self(context) = self;
-        for instance in &context.state.instances {
+        for instance in context.state.instances.iter().filter(|it| it.is_changed == (stage == Stage::Changed)) {
             match instance.kind {
                 Kind::KeyPolicy => context.set_key_policy(instance, inventory),
                 Kind::Grant => context.add_grant(instance, inventory),
@@ -137,26 +139,35 @@ impl<'a> Reading<'a> {
         }
     }
 
-    pub(super) fn add_aliases(&self, inventory: &mut Inventory) {
+    pub(super) fn finish(&self, inventory: &mut Inventory) {
         let Self(context) = self;
-        for instance in context.state.instances.iter().filter(|instance| instance.kind == Kind::Alias) {
-            context.add_alias(instance, inventory);
+        for instance in &context.state.instances {
+            match instance.kind {
+                Kind::Alias => context.add_alias(instance, inventory),
+                Kind::Grant => context.find_issuer(instance, inventory),
+                Kind::ExclusiveInline(kind) | Kind::ExclusiveAttached(kind) => {
+                    context.enforce_list(instance, kind, inventory);
+                }
+                Kind::Unread(rule) => self.note_unread(instance, rule, inventory),
+                _ => {}
+            }
         }
     }
 
-    /// Adds a gap for each late policy document that could matter unseen, and notes if policies are predicted.
+    /// Adds a gap for each late policy document that could matter unseen, and one if policies are only predicted.
     fn note_late_values(&self, inventory: &mut Inventory) {
         let Self(context) = self;
         for (address, document) in &context.state.late_documents {
             if document.has_hidden_use && document.concerns_kms() && context.state.changes_role() {
                 let definition = Definition { stack: context.stack, address: address.clone() };
                 let reason = "the plan does not show who gets this policy";
-                inventory.report.late_permissions_gap(&definition, None, reason, Some(UnknownValue::Policy));
+                inventory.report.skip(&definition, Skip::permissions(None, reason).late(UnknownValue::Policy));
             }
         }
 
         if context.state.may_hide_statements() {
-            inventory.report.note(&context.whole_file(), Note::PredictedPolicies);
+            let skip = Skip::permissions(None, PREDICTED_POLICIES).caused_by(GapCause::KnownAfterApply);
+            inventory.report.skip(&context.whole_file(), skip);
         }
     }
 
@@ -191,23 +202,44 @@ impl<'a> Reading<'a> {
 
     /// Adds the gaps of a resource that is not loaded, although it can have keys or permissions.
     fn note_unread(&self, instance: &Instance, rule: Rule, inventory: &mut Inventory) {
-        let Some(effect) = rule.effect(|name| values_of(instance, name)) else {
-            return;
+        let definition = self.0.definition(instance);
+        let service = self.endpoint_service(instance, inventory).map(str::to_owned);
+        let values = |name: &str| match &service {
+            Some(service) if name == "service_name" => vec![PropertyValue::Known(service.clone())],
+            _ => values_of(instance, name),
+        };
+        let Some(effect) = rule.effect(values) else {
+            return inventory.report.skip(&definition, Skip::harmless(Harmless::NotAboutKms));
         };
 
         // Once its text is known, the resource may turn out not to concern KMS.
-        let texts = ["template_body", "policy", "policy_document", "inline_policy", "resource_arn", "resource_arns"];
+        let texts = [
+            "template_body",
+            "policy",
+            "policy_document",
+            "inline_policy",
+            "session_policy",
+            "resource_arn",
+            "resource_arns",
+        ];
         let is_late = !matches!(rule, Rule::Always(_)) && texts.iter().any(|name| instance.is_unknown(name));
-        let late = is_late.then_some(UnknownValue::Resource);
-
-        let definition = self.0.definition(instance);
+        let mut skip = |kind, effect: &str| {
+            let skip = Skip::gap(kind, format!("Keyrum does not read this type of resource, which may {effect}"));
+            inventory.report.skip(&definition, skip.late_if(is_late, UnknownValue::Resource));
+        };
         if effect == Effect::KeysAndPermissions {
-            let reason =
-                "Keyrum does not read this type of resource, which may have keys; load an export of the account";
-            inventory.report.late_key_gap(&definition, GapKind::Key, &[], None, reason, late.clone());
+            skip(GapKind::Key, "have keys; load an export of the account");
         }
-        let reason = "Keyrum does not read this type of resource, which may change permissions";
-        inventory.report.late_permissions_gap(&definition, None, reason, late);
+        skip(GapKind::Permissions, "change permissions");
+    }
+
+    /// Returns the service of the VPC endpoint that an `aws_vpc_endpoint_policy` names, if a file shows it.
+    fn endpoint_service<'s>(&'s self, policy: &Instance, inventory: &'s Inventory) -> Option<&'s str> {
+        if let Some(id) = policy.text("vpc_endpoint_id") {
+            return inventory.endpoint_services.get(id).map(String::as_str);
+        }
+        let link = policy.links.iter().find(|link| link.path == "vpc_endpoint_id")?;
+        self.0.state.only_instance(&link.target)?.text("service_name")
     }
 }
 

@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 use crate::first_use::FirstUsePolicy;
 use crate::{SeedDefaults, SeedFile};
 
+mod skips;
+
 const ID: &str = "mrk-1234abcd12ab34cd56ef1234567890ab";
 const ROLE: &str = "arn:aws:iam::111122223333:role/app";
 const SECRET: &str = "hunter2";
@@ -68,10 +70,11 @@ fn read_under(policy: &FirstUsePolicy, texts: &[String]) -> String {
     }
     for wanted_key in &description.wanted_keys {
         text += &format!(
-            "{} {:?} grants={} {:?}\n",
+            "{} {:?} grants={} issuers={:?} {:?}\n",
             wanted_key.region,
             wanted_key.state,
             wanted_key.grants.len(),
+            Vec::from_iter(wanted_key.grants.iter().map(|grant| grant.issuer.to_string())),
             wanted_key.policy
         );
     }
@@ -286,9 +289,11 @@ fn a_control_policy_is_loaded_or_a_gap() {
     let mixed = json!({ "Statement": [statement("s3:*"), statement("kms:*"), statement("ec2:*")] }).to_string();
     check(&with(&control_policy("p", &mixed)), &["none:None", "kms:*", "!s3:*", "!ec2:*"]);
 
-    check(&with(&policy[..1]), &["no state attaches it", "!{gap"]);
+    check(&with(&policy[..1]), &["no state has any aws_organizations_policy_attachment", "{gap"]);
+    let with_others = [&policy[..1], &control_policy("q", &deny("s3:*"))].concat();
+    check(&with(&with_others), &["no state attaches it", "!{gap"]);
     let stray = [&policy[..], &control_policy("q", "")[1..]].concat();
-    check(&with(&stray), &["no state has the policy p-q", "!{gap"]);
+    check(&with(&stray), &["no state has the policy p-q", "{gap"]);
     check(&with(&control_policy("p", &deny("kms"))), &["{gap", "it is malformed"]);
     check(&[raw_state(&policy)], &["{gap", "no state has the aws_organizations_organization"]);
     let late = ("aws_organizations_policy_attachment", "late", json!({ "policy_id": "p-p" }));
@@ -465,7 +470,7 @@ fn first_plan(instances: &[Planned<'_>]) -> String {
 }
 
 /// Catches a late document whose gap an unrelated reference cancels, a gap although no role can hide the document, and a
-/// predicted policy without a note.
+/// predicted policy without a gap.
 #[test]
 fn a_plan_reports_the_policies_that_it_may_hide() {
     let statements = json!({ "statement": [{ "actions": ["kms:Decrypt"], "resources": ["*"] }] });
@@ -480,11 +485,11 @@ fn a_plan_reports_the_policies_that_it_may_hide() {
     check(&[first_plan(&[document, role, ("aws_sns_topic.t", &Value::Null, this)])], &gap);
     check(&[first_plan(&[document, role, ("aws_sns_topic.t", &values, other)])], &gap);
 
-    let nothing = ["possible-gap", "!{gap", "!predicted-policies"];
+    let nothing = ["possible-gap", "!{gap"];
     check(&[first_plan(&[document, role, ("aws_sns_topic.t", &values, this)])], &nothing);
     check(&[first_plan(&[key])], &nothing);
 
-    let note = ["predicted-policies", "!{gap"];
+    let note = ["what functions or dynamic blocks add", "cause:known-after-apply", "!who gets this policy"];
     check(&[first_plan(&[document, ("aws_iam_policy.p", &values, this)])], &note);
     check(&[first_plan(&[document, key])], &note);
     check(&[first_plan(&[key, role])], &note);

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use keyrum_authz::{Element, RawPolicy, RawStatement, key_uses};
+use keyrum_control::failover::{GapCause, GapKind};
 
 use super::inventory::{Inventory, KeyPlace};
 
@@ -22,7 +23,7 @@ pub(super) fn add_notes(inventory: &mut Inventory) {
     for (definition, document) in inline.chain(managed).filter(|(_, document)| document.contains(":key")) {
         for place in allowed_keys(document) {
             let arn = place.arn();
-            // An undetermined key is a gap already.
+            // An unreadable key is a gap already.
             let is_known =
                 inventory.keys.contains_key(&place) || inventory.is_exported(&arn) || inventory.report.may_have(&arn);
             if !is_known && inventory.accounts.contains(&place.key.account) {
@@ -32,7 +33,9 @@ pub(super) fn add_notes(inventory: &mut Inventory) {
     }
 
     for (place, definition) in undefined {
-        inventory.report.undefined_key(&definition, place.arn(), place.key.id, place.region);
+        let arn = place.arn();
+        let reason = format!("it allows the use of {arn}, which no loaded file defines; load the state that has it");
+        inventory.report.skip_as(&arn, &definition, place.gap(GapKind::Key, reason).caused_by(GapCause::UndefinedKey));
     }
 }
 

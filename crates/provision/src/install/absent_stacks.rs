@@ -6,8 +6,9 @@
 use keyrum_state::{StackResource, Stacks};
 
 use super::difference::label;
-use super::provenance::{PartKind, Provenance, companion};
+use super::provenance::{PartKind, Provenance, companion, is_removed};
 use super::regions::Regions;
+use super::unknown_parts::UnknownParts;
 use crate::catalog::{Catalog, RootStack};
 
 const NOT_LOADED: &str = "which is not loaded, so nothing was updated; load that stack too, with `Resources: {}` if it \
@@ -51,19 +52,18 @@ impl Redefinition<'_> {
         Some(StackResource { root: Some(root.clone()), parts: self.earlier.parts.clone(), ..self.wanted.clone() })
     }
 
-    pub(super) fn check_update(&self, catalog: &Catalog) -> Result<(), AbsentStackError> {
+    pub(super) fn check_update(&self, catalog: &Catalog, unknown: &UnknownParts<'_>) -> Result<(), AbsentStackError> {
         if let Some(root) = self.absent_owner(catalog) {
             return Err(AbsentStackError::OwnsResource { resource: label(self.wanted), stack: companion(root) });
-        }
-        if catalog.undetermined.contains(&self.wanted.arn) {
-            return Ok(());
         }
 
         let before = Provenance::of(self.earlier);
         let now = Provenance::of(self.wanted);
-        let absent_companion = before.companions.difference(&now.companions).next();
+        let absent_companion = before.companions.difference(&now.companions).find(|it| !is_removed(it, catalog));
+        let unknown = unknown.of_arn(&self.wanted.arn);
         // Tags do not count, because only the identity's own definition sets them.
-        let removed_policy = before.parts.difference(&now.parts).find(|part| !PartKind::Tag.is_kind_of(part));
+        let removed_policy =
+            before.parts.difference(&now.parts).find(|part| !PartKind::Tag.is_kind_of(part) && !unknown.covers(part));
         match absent_companion.cloned().zip(removed_policy.cloned()) {
             Some((stack, policy)) => {
                 Err(AbsentStackError::MayOwnPolicy { resource: label(self.wanted), policy, stack })

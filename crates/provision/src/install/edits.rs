@@ -12,10 +12,12 @@ use keyrum_state::{Identity, Role, User};
 use keyrum_types::{alias_arn, hex, key_arn};
 
 use super::canonical_name::{CanonicalName, has_generated_id, id_of};
-use super::provenance::PartKind;
+use super::provenance::{PartKind, Provenance, companion, companion_of, is_removed, is_unread};
 use super::regions::Regions;
+use super::unknown_parts::UnknownParts;
 use crate::catalog::RootStack;
 use crate::description::{Description, KeySource, WantedKey, WantedState};
+use crate::skip::Part;
 
 pub(super) const DESCRIPTION: &str = "description";
 pub(super) const KEY_POLICY: &str = "key policy";
@@ -40,18 +42,35 @@ pub(super) fn stack_source((name, region, account): &RootStack) -> String {
 /// Compares the files with the baseline of a cluster.
 pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: UpdateScope) -> Baseline {
     let catalog = &description.catalog;
-    let mut given = BTreeSet::from_iter(catalog.stacks.iter().map(|stack| stack_source(&stack.root_stack)));
+    let readable = catalog.stacks.iter().filter(|stack| !is_unread(&companion(&stack.root_stack), catalog));
+    let mut given = BTreeSet::from_iter(readable.map(|stack| {
+        if stack.name == stack.root_stack.0 { stack_source(&stack.root_stack) } else { companion_of(stack) }
+    }));
     // Any stack can give a policy or a grant to another's resource.
     let all_stacks = Vec::from_iter(given.iter().map(String::as_str)).join("\n");
     given.extend(description.key_lists.iter().filter(|list| list.is_traceable).map(|list| list.name.clone()));
 
+    // A nested stack that its parent no longer has counts as given, and as empty.
+    let recorded = regions.recorded();
+    let companions = recorded.iter().flat_map(|entry| Provenance::of(entry).companions);
+    given.extend(companions.filter(|companion| is_removed(companion, catalog)));
+
     let defined = definitions(description, &all_stacks);
     let mut baseline = Baseline::read(regions.home_state(), defined, given, scope);
-    for entry in regions.recorded().iter().filter(|entry| catalog.may_have(&entry.arn)) {
+    for entry in recorded.iter().filter(|entry| catalog.may_have(entry)) {
         let resource = CanonicalName::of_arn(&entry.arn);
-        if baseline.edits(resource.as_str()).are_known() {
+        if baseline.edits(resource.as_str()).are_known() && !baseline.defines(resource.as_str()) {
             baseline.postpone(resource.as_str());
         }
+    }
+    for (resource, parts) in UnknownParts::of(catalog).iter() {
+        baseline.keep(resource.as_str(), |property, is_defined| match property {
+            KEY_POLICY => parts.has(&Part::KeyPolicy),
+            KEY_STATE => parts.has(&Part::KeyState),
+            TRUST_POLICY => parts.has(&Part::TrustPolicy),
+            BOUNDARY => parts.has(&Part::Boundary),
+            _ => !is_defined && parts.covers(property),
+        });
     }
     baseline
 }

@@ -17,7 +17,9 @@ use super::difference::Differences;
 use super::edits::{DESCRIPTION, KEY_POLICY, KEY_STATE, ROTATION, ReplacedIds, SUSPENSION};
 use super::identity_update::ChangedIds;
 use super::provenance::PartKind;
+use super::unknown_parts::PartsOfResource;
 use crate::description::{KeySource, LOCKED_POLICY_ID, WantedKey, WantedState};
+use crate::skip::Part;
 
 /// A key or replica key, with what its file says about it.
 pub(super) struct Comparison<'a> {
@@ -31,6 +33,8 @@ pub(super) struct Comparison<'a> {
     pub(super) ids: &'a ChangedIds,
     pub(super) replaced_ids: &'a ReplacedIds,
     pub(super) edits: Edits,
+    /// The parts that the file does not show. They stay as they are, except that a new key gets placeholders.
+    pub(super) unknown: PartsOfResource<'a>,
 }
 
 /// The differences of a key, and the changes that resolve them.
@@ -72,8 +76,9 @@ impl Comparison<'_> {
         }
 
         let current = &self.existing.tags;
-        let tags =
-            update.differences.merge(PartKind::Tag, current, &wanted.tags.iter().cloned().collect(), stack_parts);
+        let mut tags = wanted.tags.iter().cloned().collect();
+        self.unknown.fill_in(PartKind::Tag, &mut tags, current);
+        let tags = update.differences.merge(PartKind::Tag, current, &tags, stack_parts);
         update.settings.tags = Some(tags).filter(|tags| tags != current);
 
         self.compare_policy(&mut update);
@@ -86,7 +91,7 @@ impl Comparison<'_> {
     fn compare_policy(&self, update: &mut KeyUpdate) {
         let WantedKey { region, key, policy, .. } = self.wanted_key;
         let stored = self.existing.policy.as_ref().map(|stored| stored.text());
-        if !self.is_unfinished() && stored == policy.as_deref() {
+        if !self.is_unfinished() && (stored == policy.as_deref() || self.unknown.has(&Part::KeyPolicy)) {
             return;
         }
 
@@ -121,6 +126,10 @@ impl Comparison<'_> {
     }
 
     fn compare_state(&self, update: &mut KeyUpdate) {
+        if self.unknown.has(&Part::KeyState) && !self.is_unfinished() {
+            return;
+        }
+
         let noun = update.differences.noun;
         let wanted = self.wanted_key.state;
         // An update deletes nothing, so it only disables a key that AWS is about to delete, or that has lost its material.
@@ -179,7 +188,7 @@ impl Comparison<'_> {
         let bound = |grant: &SeededGrant| {
             (hex(&grant.id.0), SeededGrant { terms: self.identities.bind_grant(&grant.terms), ..grant.clone() })
         };
-        let wanted = BTreeMap::from_iter(self.wanted_key.grants.iter().map(bound));
+        let mut wanted = BTreeMap::from_iter(self.wanted_key.grants.iter().map(bound));
         let stored = self.state.grants_on(self.wanted_key.key, None);
         let current = BTreeMap::from_iter(
             stored
@@ -193,6 +202,7 @@ impl Comparison<'_> {
             update.differences.edits.add(&PartKind::Grant.part(id));
         }
 
+        self.unknown.fill_in(PartKind::Grant, &mut wanted, &current);
         let merged = update.differences.merge(PartKind::Grant, &current, &wanted, stack_parts);
         let revoked = current.iter().filter(|(id, grant)| merged.get(*id) != Some(*grant));
         update.settings.revoked_grants = revoked.map(|(_, grant)| grant.id).collect();

@@ -49,7 +49,7 @@ pub(super) fn plan(
     let recorded = stacks.clone();
     let mut leftovers: Vec<_> = recorded
         .iter()
-        .filter(|resource| resource.is_leftover && !catalog.may_have(&resource.arn))
+        .filter(|resource| resource.is_leftover && !catalog.may_have(resource))
         .filter_map(|resource| Some((resource, regions.find(&resource.arn)?)))
         .collect();
     // Managed policies come last, because one can be deleted only after its roles and users.

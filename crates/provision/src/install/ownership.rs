@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_state::{Identity, StackResource, Stacks};
-use keyrum_types::{AccountId, alias_arn, hex, key_arn};
+use keyrum_types::{AccountId, account_id_of, alias_arn, hex, key_arn};
 
 use super::canonical_name::{CanonicalName, has_generated_id, id_of};
-use super::provenance::{PartKind, Provenance, companion, parts_of};
+use super::provenance::{PartKind, Provenance, companion_of, is_unread, parts_of};
 use super::regions::{Existing, Regions};
 use crate::catalog::{Catalog, StackFormat};
 use crate::description::Description;
@@ -28,7 +28,7 @@ pub(super) fn wanted_entries(description: &Description) -> Stacks {
         // An export has all of an identity's policies, so no other stack can have given it one.
         let is_export = stack.format == StackFormat::Export;
         if resource.arn.contains(":iam:") && !is_export {
-            provenance.companions = companions_in(catalog, stack.account);
+            provenance.companions = companions_in(catalog, [Some(stack.account), account_id_of(&resource.arn)]);
         }
 
         entries.insert(provenance.added_to(StackResource {
@@ -68,11 +68,14 @@ fn wanted_provenances(description: &Description) -> BTreeMap<CanonicalName, Prov
     provenances
 }
 
-/// Returns the companions of an account's identities. A nested stack is loaded only with its top-level *root stack*, so
-/// the root stands for it.
-fn companions_in(catalog: &Catalog, account: AccountId) -> BTreeSet<String> {
-    let stacks = catalog.stacks.iter().filter(|stack| stack.account == account && stack.format != StackFormat::Export);
-    stacks.map(|stack| companion(&stack.root_stack)).collect()
+/// Returns the companions of an identity, given its account and that of its stack. A state can span accounts.
+fn companions_in(catalog: &Catalog, accounts: [Option<AccountId>; 2]) -> BTreeSet<String> {
+    let stacks = catalog.stacks.iter().filter(|stack| match stack.format {
+        StackFormat::Template => accounts.contains(&Some(stack.account)),
+        StackFormat::Terraform => true,
+        StackFormat::Export => false,
+    });
+    stacks.map(companion_of).filter(|companion| !is_unread(companion, catalog)).collect()
 }
 
 /// The entries of a record's identities, by name.
@@ -130,7 +133,7 @@ pub(super) fn new_record(
             }
             // A list of keys or `--seed-parameter` defines it now, so it belongs to no stack.
             (None, Some(_)) if defined.contains(&CanonicalName::of_arn(&old.arn)) => Fate::Forgotten,
-            (None, Some(_)) if description.catalog.may_have(&old.arn) => Fate::Continues(old),
+            (None, Some(_)) if description.catalog.may_have(old) => Fate::Continues(old),
             (None, Some(_)) => Fate::Leftover,
         };
 

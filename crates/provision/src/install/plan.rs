@@ -21,8 +21,10 @@ use super::ownership::IdentityEntries;
 use super::provenance::Provenance;
 use super::regions::Regions;
 use super::suspension::Suspension;
+use super::unknown_parts::UnknownParts;
 use crate::description::{Description, KeySource, WantedKey};
 use crate::error::SeedFileError;
+use crate::skip::Part;
 
 /// The size from which a log entry takes no further identities.
 const IDENTITIES_BYTES: usize = 256 << 10;
@@ -137,19 +139,20 @@ impl<'d> Planner<'d, '_> {
         let description = self.description;
         let ids = ChangedIds::find(&self.identities, &description.identities);
         let entries = IdentityEntries::of(record);
+        let unknown = UnknownParts::of(&description.catalog);
         let mut changes = Vec::new();
         let mut created = 0;
 
         for (at, identity) in &description.identities {
             let entry = entries.get(identity);
-            let wanted = identity_update::prepare(&self.identities, identity, &ids, self.now);
+            let mut wanted = identity_update::prepare(&self.identities, identity, &ids, self.now);
             let existing = self.identities.identity(&identity.name()).cloned();
             let resource = CanonicalName::of_identity(identity);
             let mut differences = self.differences_of(resource.as_str());
             let change = match &existing {
                 None => self.create_identity(wanted, &mut differences),
-                Some(_) if entry.is_some_and(|entry| description.catalog.undetermined.contains(&entry.arn)) => continue,
                 Some(existing) => {
+                    unknown.fill_in(&mut wanted, &existing.identity);
                     let stack_parts = entry.map_or_default(Provenance::of).parts;
                     self.update_identity(&existing.identity, wanted, &stack_parts, &mut differences)
                 }
@@ -237,6 +240,8 @@ impl<'d> Planner<'d, '_> {
         let seeds = description.seeds_by_place();
         let replaced_ids = ReplacedIds(self.replaced_ids.0.clone());
 
+        let unknown_parts = UnknownParts::of(&description.catalog);
+
         let mut steps = Vec::new();
         for wanted_key in &description.wanted_keys {
             let WantedKey { region, key, .. } = wanted_key;
@@ -255,6 +260,7 @@ impl<'d> Planner<'d, '_> {
                 identities: &identities[region],
                 ids: &ids,
                 replaced_ids: &replaced_ids,
+                unknown: unknown_parts.of_arn(&arn),
                 edits: self.baseline.edits(&arn),
             };
 
@@ -271,15 +277,14 @@ impl<'d> Planner<'d, '_> {
             let is_imported_replica = wanted_key.source == KeySource::Deployed
                 && existing.origin == Origin::External
                 && existing.multi_region == Some(MultiRegionRole::Replica);
-            // No later update would enable a key that the files describe only in part.
-            let is_undetermined = || description.catalog.undetermined.contains(&arn);
+            // No later update would enable a key whose state is unknown.
             let step = KeyStep {
                 wanted_key,
                 is_unfinished,
                 can_be_suspended: may_change
                     && !is_unfinished
                     && existing.state == KeyState::Enabled
-                    && !is_undetermined(),
+                    && !comparison.unknown.has(&Part::KeyState),
                 loses_alias,
                 imports_from: (is_unfinished && is_imported_replica).then_some(&seed.region),
                 cancels_deletion,
@@ -333,7 +338,7 @@ impl<'d> Planner<'d, '_> {
         if comparison.is_unfinished() {
             return comparison.update(&stack_parts, catalog.noun());
         }
-        if *source == KeySource::Assumed || catalog.undetermined.contains(&arn) {
+        if *source == KeySource::Assumed {
             return comparison.unchanged(catalog.noun());
         }
 

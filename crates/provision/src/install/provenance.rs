@@ -12,10 +12,14 @@ use std::collections::BTreeSet;
 
 use keyrum_state::{Identity, Role, StackResource, User};
 
-use crate::catalog::RootStack;
+use crate::catalog::{Catalog, LoadedStack, RootStack};
+use crate::skip::is_within;
 
 /// The start of a companion's name, which no part's name has.
 const COMPANION_PREFIX: &str = "stack ";
+
+/// The end of the name of a companion that is a nested stack.
+const NESTED_SUFFIX: &str = " (nested)";
 
 /// The start of a stored unique ID, which no part's name has either.
 const UNIQUE_ID_PREFIX: &str = "unique ID ";
@@ -68,6 +72,27 @@ pub(super) fn parts_of(identity: &Identity) -> BTreeSet<String> {
 /// Returns the name of a stack as a companion, such as `stack extras@us-east-1`. It is stored, and shown to the user.
 pub(super) fn companion((name, region, _): &RootStack) -> String {
     format!("{COMPANION_PREFIX}{name}@{region}")
+}
+
+/// Returns the name of a loaded stack as a companion.
+pub(super) fn companion_of(stack: &LoadedStack) -> String {
+    let suffix = if stack.name == stack.root_stack.0 { "" } else { NESTED_SUFFIX };
+    format!("{COMPANION_PREFIX}{}@{}{suffix}", stack.name, stack.region)
+}
+
+/// Returns whether a companion that is not loaded has been removed from its parent, and not just left out.
+pub(super) fn is_removed(companion: &str, catalog: &Catalog) -> bool {
+    companion.ends_with(NESTED_SUFFIX) && !is_unread(companion, catalog)
+}
+
+/// Returns whether the files still have a companion, but do not show its contents.
+pub(super) fn is_unread(companion: &str, catalog: &Catalog) -> bool {
+    let stack = companion.trim_prefix(COMPANION_PREFIX).trim_suffix(NESTED_SUFFIX).rsplit_once('@');
+    let is_nested = companion.ends_with(NESTED_SUFFIX);
+    stack.is_some_and(|(name, region)| {
+        let mut unread = catalog.unknown.stacks.iter().filter(|stack| stack.region.as_str() == region);
+        unread.any(|stack| stack.name == name || (is_nested && is_within(name, &stack.name)))
+    })
 }
 
 /// What the record knows about the origin of one resource's contents.

@@ -13,9 +13,10 @@ use keyrum_state::{StackResource, Stacks};
 
 use super::canonical_name::CanonicalName;
 use super::difference::{Notice, label};
-use super::provenance::Provenance;
+use super::provenance::{Provenance, is_unread};
 use super::regions::Regions;
 use super::stored_notes::StoredNotes;
+use super::unknown_parts::UnknownParts;
 use super::{absent_stacks, guessed_names, ownership, policy_arns, unrecorded};
 use crate::catalog::Catalog;
 use crate::description::Description;
@@ -28,7 +29,7 @@ pub(super) struct Record {
     pub(super) entries: Stacks,
     /// The resources of today's files.
     wanted: Stacks,
-    notes: StoredNotes,
+    pub(super) notes: StoredNotes,
     /// The record as `begin` found it, or `None` if nothing has replaced it.
     replaced: Option<Stacks>,
     /// Whether a key or replica of `wanted` did not exist at `begin`.
@@ -69,9 +70,10 @@ impl Record {
         // Second, the new record must not let an update remove what belongs to a stack that is not loaded this time.
         // The baseline counts no such removal as an edit.
         let mut entries = ownership::new_record(regions, &wanted, &earlier, description);
+        let unknown = UnknownParts::of(catalog);
         for redefinition in absent_stacks::redefinitions(regions, &earlier, &wanted) {
             if updates_all {
-                redefinition.check_update(catalog).map_err(|error| error.to_string())?;
+                redefinition.check_update(catalog, &unknown).map_err(|error| error.to_string())?;
             } else if let Some(entry) = redefinition.entry_of_absent_owner(catalog) {
                 entries.insert(entry);
             }
@@ -152,14 +154,18 @@ impl Record {
             }
         }
 
-        // The entries from `begin` also list the tags and policies of earlier files. An update has removed those.
-        for resource in self.wanted.iter().filter(|it| !catalog.undetermined.contains(&it.arn)) {
+        // The entries from `begin` also list the tags and policies of earlier files. An update has removed those, unless
+        // they are unknown now.
+        let unknown = UnknownParts::of(catalog);
+        for resource in self.wanted.iter() {
             let Some(mut entry) = self.entries.get(&resource.arn).cloned() else {
                 continue;
             };
             if baseline.scope() == UpdateScope::Everything {
-                let unique_ids = Provenance::of(&entry).unique_ids;
-                entry = Provenance { unique_ids, ..Provenance::default() }.added_to(resource.clone());
+                let mut kept = Provenance::of(&entry);
+                kept.parts.retain(|part| unknown.of_arn(&resource.arn).covers(part));
+                kept.companions.retain(|companion| is_unread(companion, catalog));
+                entry = kept.added_to(resource.clone());
             } else {
                 let edits = baseline.edits(CanonicalName::of_arn(&resource.arn).as_str());
                 entry.parts.retain(|part| resource.parts.contains(part) || !edits.has(part));

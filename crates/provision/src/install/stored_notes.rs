@@ -7,14 +7,15 @@
 //!   The gap [`UNFINISHED`] is therefore stored first, and stays if the start is interrupted.
 //! - A start can leave differences. A key whose policy an earlier file lacked then keeps its
 //!   substitute, even if today's file has the policy. The earlier gaps stay for as long as any difference does.
+//!   Those of an organization stay until the cluster has the organization of today's files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_control::failover::{Gap, GapKind, Note};
 use keyrum_state::StackResource;
-use keyrum_types::Arn;
+use keyrum_types::{AccountId, Arn};
 
-use crate::catalog::{Catalog, RootStack};
+use crate::catalog::{Catalog, RootStack, StackFormat};
 
 /// The name of the gap of a start that has not finished.
 const UNFINISHED: &str = "unfinished-load";
@@ -30,6 +31,10 @@ pub(super) struct StoredNotes {
     of_other_stacks: Vec<StackResource>,
     /// The gaps that earlier starts have stored for today's stacks.
     earlier_gaps: Vec<(RootStack, Gap)>,
+    /// Whether the cluster's organization is not that of today's files.
+    pub(super) has_earlier_organization: bool,
+    /// The gaps of what the organization has kept from earlier files.
+    pub(super) of_organization: Vec<Gap>,
 }
 
 impl StoredNotes {
@@ -81,8 +86,14 @@ impl StoredNotes {
         has_finished_edits: bool,
         missing_replicas: &[&StackResource],
     ) -> Vec<StackResource> {
-        let mut gaps = if leaves_differences { self.earlier_gaps.clone() } else { Vec::new() };
+        let is_of_organization =
+            |gap: &Gap| gap.name.contains("aws_organizations_") || gap.name.parse::<AccountId>().is_ok();
+        let mut gaps = self.earlier_gaps.clone();
+        gaps.retain(|(_, gap)| leaves_differences || (self.has_earlier_organization && is_of_organization(gap)));
         gaps.retain(|(_, gap)| !(has_finished_edits && gap.reason == UNFINISHED_REASON));
+        if let Some(stack) = catalog.stacks.iter().find(|stack| stack.format == StackFormat::Terraform) {
+            gaps.extend(self.of_organization.iter().map(|gap| (stack.root_stack.clone(), gap.clone())));
+        }
         for replica in missing_replicas {
             gaps.extend(replica.root.clone().map(|root| (root, missing_replica_gap(replica))));
         }
@@ -127,7 +138,7 @@ fn missing_replica_gap(replica: &StackResource) -> Gap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{LoadedStack, StackFormat};
+    use crate::catalog::LoadedStack;
 
     /// Catches an interrupted start that leaves no gap, so that its locked keys pass as not in use, and a gap that outlasts
     /// the start which completes it.

@@ -7,6 +7,7 @@ use super::functions::{Evaluator, Scope};
 use super::node::TemplateNode;
 use super::report::Report;
 use super::stacks::Resource;
+use crate::skip::Skip;
 
 const BUCKET: &str = "AWS::S3::Bucket";
 
@@ -18,11 +19,36 @@ pub(super) fn note_data_copies<'a>(evaluator: &'a Evaluator<'a>, report: &mut Re
             BUCKET => bucket_copies,
             _ => continue,
         };
-        if scope.is_deployed(&resource.node).unwrap_or(false) {
+        if scope.is_deployed(&resource.node).unwrap_or(true) {
+            if has_unknown_copy(scope, resource) {
+                let reason = format!(
+                    "The key or the Region of a replica of {} is unknown; supply it with --seed-parameter",
+                    resource.id
+                );
+                report.skip_in(resource.stack, &resource.id, &resource.node.at, Skip::permissions(None, reason));
+            }
             let copies = read(scope, resource).unwrap_or_default();
             report.notes.extend(copies.into_iter().map(|copy| (resource.stack, Note::DataCopy(copy))));
         }
     }
+}
+
+/// Returns whether a copy's key may be in the wrong Region, without the template showing it. The key of a bucket's copy is
+/// judged only if a template defines the destination.
+fn has_unknown_copy(scope: Scope<'_>, resource: &Resource) -> bool {
+    let is_unknown = |node: &TemplateNode, path: &[&str]| node.find(path).is_some_and(|it| it.require_known().is_err());
+    let replicas = scope.property(resource, "ReplicaRegions").ok().flatten();
+    let replication = scope.property(resource, "ReplicationConfiguration").ok().flatten();
+
+    let hides_secrets_key = |replica: &TemplateNode| {
+        is_unknown(replica, &[]) && (replica.map().is_err() || replica.find(&["KmsKeyId"]).is_some())
+    };
+    let hides_buckets_key = |rule: &TemplateNode| {
+        is_unknown(rule, &["Destination", "EncryptionConfiguration"])
+            && text_at(rule, &["Destination", "Bucket"]).is_some_and(|arn| region_of_bucket(scope, arn).is_some())
+    };
+    replicas.iter().flat_map(TemplateNode::one_or_many).any(hides_secrets_key)
+        || replication.iter().flat_map(|it| it.one_or_many_of("Rules")).any(hides_buckets_key)
 }
 
 fn secret_copies(scope: Scope<'_>, secret: &Resource) -> Option<Vec<DataCopy>> {

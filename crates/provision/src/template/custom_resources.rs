@@ -9,13 +9,16 @@
 
 use std::collections::BTreeSet;
 
-use keyrum_control::failover::{Gap, GapKind, Note};
+use keyrum_control::failover::{GapKind, Note};
 
 use super::functions::{Evaluator, Scope};
 use super::node::{TemplateNode, Value};
 use super::report::Report;
+use super::resource::is_valid_type;
 use super::stacks::Resource;
 use crate::catalog::{ALIAS, KEY, REPLICA_KEY};
+use crate::skip::{Harmless, Skip};
+use crate::unread::Rule;
 
 /// CDK's own types that at most use a key. The first three pass values between stacks, which Keyrum does in their place.
 const HARMLESS: &[&str] = &[
@@ -66,6 +69,15 @@ const CALLS: [(GapKind, &str, &[&str]); 3] = [
             "attachgrouppolicy",
             "createpolicyversion",
             "permissionsboundary",
+            "setdefaultpolicyversion",
+            "deleterolepolicy",
+            "deleteuserpolicy",
+            "deletegrouppolicy",
+            "detachrolepolicy",
+            "detachuserpolicy",
+            "detachgrouppolicy",
+            "addusertogroup",
+            "removeuserfromgroup",
         ],
     ),
 ];
@@ -82,6 +94,16 @@ const STATED_CALLS: &[&str] = &[
     "disconnectcustomkeystore",
 ];
 
+/// The calls of AWS Organizations that change which control policies apply. They count only as stated actions too.
+const ORGANIZATION_CALLS: &[&str] =
+    &["attachpolicy", "detachpolicy", "updatepolicy", "moveaccount", "enablepolicytype"];
+
+/// Returns whether a type runs code that is not AWS's: that of a custom resource, or of a type in the registry.
+pub(super) fn is_custom(kind: &str) -> bool {
+    let is_third_party = !kind.starts_with("AWS::") && is_valid_type(kind) && Rule::of(kind).is_none();
+    is_third_party || kind == "AWS::CloudFormation::CustomResource"
+}
+
 /// Adds a gap to the report for each custom resource that could matter. The keys must have been translated.
 pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
     let loaded = report.resources.values().flat_map(|resources| resources.values());
@@ -90,12 +112,12 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
 
     for (scope, resource) in evaluator.resources() {
         let Resource { id, kind, node, .. } = resource;
-        let is_custom = kind.starts_with("Custom::") || kind == "AWS::CloudFormation::CustomResource";
-        if !is_custom || !scope.is_deployed(node).unwrap_or(true) {
+        if !is_custom(kind) || !scope.is_deployed(node).unwrap_or(true) {
             continue;
         }
         report.notes.push((resource.stack, Note::PossibleGap { name: id.clone() }));
         if HARMLESS.contains(&kind.as_str()) {
+            report.skip_in(resource.stack, id, &node.at, Skip::harmless(Harmless::DecidesNoRequest));
             continue;
         }
 
@@ -110,6 +132,9 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
         if effects.is_empty() && stated.is_some() && STATED_CALLS.iter().any(|call| words.contains(call)) {
             effects.push((GapKind::KeySettings, "change or delete a key"));
         }
+        if effects.is_empty() && stated.is_some() && ORGANIZATION_CALLS.iter().any(|call| words.contains(call)) {
+            effects.push((GapKind::Permissions, "change control policies"));
+        }
 
         // CDK's `Custom::AWS` makes only the calls that it names. Other code can do anything with a key that it gets.
         if effects.is_empty() && !keys.is_empty() && stated.is_none() && kind != "Custom::AWS" {
@@ -117,15 +142,18 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
             effects.push((GapKind::KeySettings, "change the key that it refers to"));
         }
 
+        if effects.is_empty() {
+            report.skip_in(resource.stack, id, &node.at, Skip::harmless(Harmless::NotAboutKms));
+        }
         for (kind, effect) in effects {
             let reason = format!("The custom resource {id} may {effect}, and Keyrum does not run it");
             let keys = if kind == GapKind::Permissions { Vec::new() } else { keys.clone() };
-            report.add_gap(resource.stack, &node.at, Gap { keys, ..Gap::new(id, kind, reason) });
+            report.skip_in(resource.stack, id, &node.at, Skip::gap(kind, reason).with(|gap| gap.keys = keys));
         }
     }
 }
 
-/// Returns the KMS and IAM actions of CDK's AwsCustomResource, which can have any type. Returns `None` for another
+/// Returns the KMS, IAM and Organizations actions of CDK's AwsCustomResource, which can have any type. Returns `None` for another
 /// resource, and if a call cannot be read.
 fn stated_actions(scope: Scope<'_>, resource: &Resource) -> Option<String> {
     let mut actions = None;
@@ -137,7 +165,7 @@ fn stated_actions(scope: Scope<'_>, resource: &Resource) -> Option<String> {
         let action = call_member(&call, "action")?;
 
         let actions = actions.get_or_insert_with(String::new);
-        if matches!(service.trim_start_matches("@aws-sdk/client-"), "kms" | "iam") {
+        if matches!(service.trim_start_matches("@aws-sdk/client-"), "kms" | "iam" | "organizations") {
             *actions += &format!("{action} ");
         }
     }

@@ -73,7 +73,8 @@ pub(super) fn derive(
             return Ok(name);
         }
         // AWS requires the name of a FIFO queue or topic to end in `.fifo`.
-        let is_fifo = property("FifoQueue")?.or(property("FifoTopic")?).as_deref() == Some("true");
+        let is_fifo =
+            property("FifoQueue")?.or(property("FifoTopic")?).is_some_and(|it| it.eq_ignore_ascii_case("true"));
         Ok(target.generated_name(&resource.id) + if is_fifo { ".fifo" } else { "" })
     };
     // The hash has 32 hexadecimal digits, and the table asks for no more.

@@ -4,80 +4,64 @@
 //! A *holder* is a role, user or group, which holds policies. It lists some in its own properties, and gets others from
 //! resources that name it, such as an `AWS::IAM::Policy` with `Roles`. Each holder's policies are therefore collected
 //! first, and the roles and users are built last.
-//!
-//! Deviation: a group is not created. Each of its members gets the group's policies instead, so the inline policy
-//! `extra` of the group `team` becomes each member's policy `team@extra`.
 
 use std::collections::BTreeMap;
 
 use keyrum_authz::PolicyKind;
-use keyrum_control::failover::{DetachedPolicy, Note, Origin};
-use keyrum_state::{
-    IamSettings, Identity, ManagedPolicy, PolicyArn, PolicyVersion, Role, SESSION_SECONDS_MIN, StoredPolicy, User,
-    aws_policies,
-};
-use keyrum_types::{AccountId, UnixMillis};
+use keyrum_control::failover::{Note, Origin};
+use keyrum_state::{Identity, PolicyArn, aws_policies};
 
 use super::node::{Problem, Result, TemplateNode};
-use super::policy::to_document;
+use super::policy::{may_deny, to_document};
 use super::references::IamName;
 use super::report::Report;
 use super::resource::Evaluated;
 use crate::catalog::{GROUP, MANAGED_POLICY, ROLE, USER};
+use crate::holders::{
+    CopyNames, Entity, Holder, HolderKind, HolderName, Holders, InlinePolicy, ManagedPolicy, flatten,
+};
 use crate::position::Position;
+use crate::skip::{Harmless, Skip};
 
-/// The resource type of each holder, with the properties by which a policy resource names one such holder or several.
-const HOLDERS: [(&str, &str, &str); 3] =
-    [(ROLE, "RoleName", "Roles"), (USER, "UserName", "Users"), (GROUP, "GroupName", "Groups")];
+/// Each kind of holder, with the properties by which a policy resource names one such holder or several.
+const HOLDERS: [(HolderKind, &str, &str); 3] = [
+    (HolderKind::Role, "RoleName", "Roles"),
+    (HolderKind::User, "UserName", "Users"),
+    (HolderKind::Group, "GroupName", "Groups"),
+];
 
-/// The placeholder for the creation time of an identity that `install` has not created in the cluster yet.
-const UNSET: UnixMillis = UnixMillis(0);
-
-/// How much of an inline policy's name is kept in a member's copy, `GROUP@POLICY`. IAM allows a policy's name 128
-/// characters, so this leaves 64 for the group's name.
-const GROUP_POLICY_NAME_CHARS: usize = 63;
-
-/// Identifies a role, user or group.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct HolderName {
-    account: AccountId,
-    /// The resource type.
-    kind: &'static str,
-    /// The name in lowercase, because IAM ignores its case.
-    name: String,
-}
-
-/// A policy, with the line of each statement.
+/// The place in a template that defines a holder or a policy.
 #[derive(Clone)]
-struct LocatedPolicy {
-    policy: StoredPolicy,
+struct Definition {
+    /// The index of the stack.
+    stack: usize,
+    at: Position,
+    /// The line of each statement of a policy.
     lines: Vec<Position>,
-    /// The logical ID of the resource, if the policy is a resource of its own.
+    /// The logical ID of the resource, if a policy is a resource of its own.
     resource: Option<String>,
 }
 
-/// The policies of a role, user or group. They exclude those of a user's groups until `permissions_with_groups`.
-#[derive(Default, Clone)]
-struct Permissions {
-    /// The inline policies, by name.
-    inline: BTreeMap<String, LocatedPolicy>,
-    /// The attached managed policies, the permissions boundary and the description.
-    iam: IamSettings,
-    /// The groups of a user.
-    groups: Vec<HolderName>,
+impl Definition {
+    fn of(item: &Evaluated<'_>) -> Self {
+        Self { stack: item.resource.stack, at: item.resource.node.at.clone(), lines: Vec::new(), resource: None }
+    }
 }
 
 /// The holders and managed policies that have been read so far.
 struct Translation<'a> {
     /// Tells the user which resources were loaded or skipped, and keeps the template line of each policy statement.
     report: &'a mut Report,
-    holders: BTreeMap<HolderName, Permissions>,
+    holders: Holders<Definition>,
     /// The managed policies by ARN, each with the line of the resource that brought it in.
     policies: BTreeMap<String, (Position, Identity)>,
 }
 
-/// Returns the managed policies, users and roles with their template lines, in an order in which they can be created.
-pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Result<Vec<(Position, Identity)>> {
+/// The managed policies, users and roles with their template lines, in an order in which they can be created.
+type Identities = Vec<(Position, Identity)>;
+
+/// Returns the identities, and the holders that the templates define.
+pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Result<(Identities, Holders<()>)> {
     let of_kind = |kind| resources.iter().filter(move |item| item.resource.kind == kind);
     let mut translation = Translation { report, holders: BTreeMap::new(), policies: BTreeMap::new() };
 
@@ -90,8 +74,8 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
     }
 
     // Read the holders. A user's groups must be known before the user.
-    for kind in [GROUP, USER, ROLE] {
-        of_kind(kind).try_for_each(|item| translation.add_holder(item, kind))?;
+    for (resource_type, kind) in [(GROUP, HolderKind::Group), (USER, HolderKind::User), (ROLE, HolderKind::Role)] {
+        of_kind(resource_type).try_for_each(|item| translation.add_holder(item, kind))?;
     }
 
     // Apply the resources that name holders.
@@ -102,17 +86,12 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
             _ => {}
         }
     }
+    of_kind(USER).try_for_each(|item| translation.charge_for_copies(item))?;
 
-    for item in of_kind(GROUP) {
-        translation.detach_group_without_members(item)?;
-    }
-
-    // Build the users and roles, whose policies are now complete.
-    let mut principals = Vec::new();
-    for item in of_kind(USER).chain(of_kind(ROLE)) {
-        principals.push((item.resource.node.at.clone(), translation.build_principal(item)?));
-    }
-    Ok(translation.policies.into_values().chain(principals).collect())
+    let principals = translation.build_principals();
+    let defined = translation.holders.into_iter().filter(|(_, holder)| holder.entity.is_some());
+    let defined = defined.map(|(name, holder)| (name, holder.policies_as(&()))).collect();
+    Ok((translation.policies.into_values().chain(principals).collect(), defined))
 }
 
 /// Returns the error for a customer managed policy that no template defines.
@@ -124,45 +103,34 @@ pub(super) fn missing_policy(arn: &str, at: &Position) -> Problem {
     }
 }
 
-/// Identifies the holder with this type and name in the account of `item`.
-fn holder_name(item: &Evaluated<'_>, kind: &'static str, name: &str) -> HolderName {
-    HolderName { account: item.scope.stack.target.account, kind, name: name.to_ascii_lowercase() }
+/// Identifies the holder with this kind and name in the account of `item`.
+fn holder_name(item: &Evaluated<'_>, kind: HolderKind, name: &str) -> HolderName {
+    HolderName::new(kind, item.scope.stack.target.account, name)
 }
 
 impl Translation<'_> {
-    /// Converts a policy in a template to a validated JSON document. `node` may also be the policy as JSON text.
-    fn read_policy(&mut self, node: &TemplateNode, kind: PolicyKind) -> Result<LocatedPolicy> {
-        let document = to_document(node, kind, self.report)?;
-        Ok(LocatedPolicy { policy: StoredPolicy::new(document.text), lines: document.statements, resource: None })
-    }
-
-    /// Records the lines of a policy, so that later reports can point at a statement, and returns its document. `owner`
-    /// is the ARN of the holder or managed policy. Only an inline policy has a `name`.
-    fn record_lines(&mut self, owner: &str, name: Option<&str>, located: LocatedPolicy) -> StoredPolicy {
-        self.report.add_policy(owner, name, located.lines);
-        located.policy
+    /// Converts an identity policy of `item` to a validated JSON document. `node` may also be the policy as JSON text.
+    fn read_policy(&mut self, item: &Evaluated<'_>, node: &TemplateNode) -> Result<InlinePolicy<Definition>> {
+        let document = to_document(node, PolicyKind::Identity, self.report)?;
+        let definition = Definition { lines: document.statements, ..Definition::of(item) };
+        Ok(InlinePolicy { definition, document: document.text })
     }
 
     /// Adds a managed policy. `item` defines it, or else refers to a policy whose `document` the user has supplied.
     fn add_managed_policy(&mut self, item: &Evaluated<'_>, name: IamName, document: &TemplateNode) -> Result<()> {
-        let document = self.read_policy(document, PolicyKind::Identity)?;
-        let version = PolicyVersion { document: self.record_lines(&name.arn, None, document), created: UNSET };
+        let InlinePolicy { definition, document } = self.read_policy(item, document)?;
+        self.report.add_policy(&name.arn, None, definition.lines);
         let policy = ManagedPolicy {
-            account: item.scope.stack.target.account,
-            path: name.path,
-            name: name.name,
-            id: name.unique_id,
-            created: UNSET,
+            definition: (),
+            unique_id: Some(name.unique_id),
             // For a supplied policy, `item` is the holder, whose description is not the policy's.
             description: item.description().filter(|_| item.resource.kind == MANAGED_POLICY),
             tags: BTreeMap::new(),
-            versions: [(1, version)].into(),
-            default_version: 1,
-            last_version: 1,
+            document,
         };
 
-        let at = item.resource.node.at.clone();
-        match self.policies.insert(name.arn.clone(), (at, Identity::Policy(policy))) {
+        let identity = policy.into_identity(item.scope.stack.target.account, &name.path, &name.name);
+        match self.policies.insert(name.arn.clone(), (definition.at, identity)) {
             Some(_) => Err(item.properties.at.problem(format!("{} is defined twice", name.arn))),
             None => Ok(()),
         }
@@ -207,48 +175,70 @@ impl Translation<'_> {
     }
 
     /// Adds a role, user or group with the policies in its own properties.
-    fn add_holder(&mut self, item: &Evaluated<'_>, kind: &'static str) -> Result<()> {
+    fn add_holder(&mut self, item: &Evaluated<'_>, kind: HolderKind) -> Result<()> {
         let properties = &item.properties;
-        let name = item.scope.iam_name(item.resource)?;
+        let IamName { name, path, arn, unique_id } = item.scope.iam_name(item.resource)?;
 
         // Collect the holder's policies and groups.
-        let mut permissions = Permissions::default();
+        let mut holder = Holder::new(arn.clone());
         for policy in properties.items_of("Policies")? {
             policy.check_fields(&["PolicyName", "PolicyDocument"])?;
-            let document = self.read_policy(policy.require("PolicyDocument")?, PolicyKind::Identity)?;
-            permissions.add_inline(policy.require("PolicyName")?, document)?;
+            let document = self.read_policy(item, policy.require("PolicyDocument")?)?;
+            add_inline(&mut holder, policy.require("PolicyName")?, document)?;
         }
         for arn in properties.items_of("ManagedPolicyArns")? {
-            permissions.iam.attached.insert(self.use_managed_policy(item, arn)?);
+            holder.attached.insert(self.use_managed_policy(item, arn)?, Definition::of(item));
         }
-        // An empty text means that there is no boundary.
-        let boundary = properties.get("PermissionsBoundary")?.filter(|arn| !matches!(arn.text(), Ok("")));
-        permissions.iam.boundary_arn = boundary.map(|arn| self.use_managed_policy(item, arn)).transpose()?;
-        permissions.iam.description = item.description();
         for group in properties.items_of("Groups")? {
-            permissions.groups.push(self.require_group(item, group)?);
+            holder.groups.insert(self.require_group(item, group)?, Definition::of(item));
         }
+
+        // Read its own properties. An empty text means that there is no boundary.
+        let holder_name = holder_name(item, kind, &name);
+        let boundary = properties.get("PermissionsBoundary")?.filter(|arn| !matches!(arn.text(), Ok("")));
+        let seconds = properties.get("MaxSessionDuration")?;
+        let mut entity = Entity {
+            definition: Definition::of(item),
+            path,
+            name,
+            unique_id: Some(unique_id),
+            description: item.description(),
+            tags: if kind == HolderKind::Group { BTreeMap::new() } else { item.tags()? },
+            boundary_arn: boundary.map(|arn| self.use_managed_policy(item, arn)).transpose()?,
+            trust: None,
+            session_seconds_max: seconds.map(|seconds| seconds.parse("a number of seconds")).transpose()?,
+        };
+        if kind == HolderKind::Role {
+            let trust = to_document(properties.require("AssumeRolePolicyDocument")?, PolicyKind::Trust, self.report)?;
+            self.report.add_policy(&arn, None, trust.statements);
+            entity.trust = Some(trust.text);
+        }
+        holder.entity = Some(entity);
 
         // Report what was loaded. Keyrum has no console passwords, and a group has no ARN because it is not created.
         if properties.get("LoginProfile")?.is_some() {
-            self.report.note_skipped(item.resource, "only the LoginProfile");
+            self.report.skip(item.resource, "only the LoginProfile", Skip::harmless(Harmless::DecidesNoRequest));
         }
-        if kind == GROUP {
+        if kind == HolderKind::Group {
             self.report.note_loaded(item.resource, "its members get its policies");
         } else {
-            self.report.define(item.resource, &name.arn);
+            self.report.define(item.resource, &arn);
         }
 
-        match self.holders.insert(holder_name(item, kind, &name.name), permissions) {
-            Some(_) => Err(properties.at.problem(format!("{} is defined twice", name.arn))),
+        match self.holders.insert(holder_name, holder) {
+            Some(_) => Err(properties.at.problem(format!("{arn} is defined twice"))),
             None => Ok(()),
         }
     }
 
+    fn defines(&self, name: &HolderName) -> bool {
+        self.holders.get(name).is_some_and(|holder| holder.entity.is_some())
+    }
+
     /// Returns the group that `item` names, which a template must define.
     fn require_group(&self, item: &Evaluated<'_>, name: &TemplateNode) -> Result<HolderName> {
-        let group = holder_name(item, GROUP, name.text()?);
-        if !self.holders.contains_key(&group) {
+        let group = holder_name(item, HolderKind::Group, name.text()?);
+        if !self.defines(&group) {
             return Err(name.at.problem(format!(
                 "no template defines the group {}, so its policies are unknown; add it to the template",
                 name.text()?
@@ -257,33 +247,37 @@ impl Translation<'_> {
         Ok(group)
     }
 
-    /// Reports that `item` applies to the holder that `node` names, and returns its policies for the caller to add to.
+    /// Reports that `item` applies to the holder that `node` names, and returns that holder for the caller to add to.
     ///
-    /// If no template defines the holder, reports it as skipped and returns `None`. That is an error instead if
-    /// `may_deny` says that `item` may carry a Deny, because skipping a Deny would allow more than AWS does.
+    /// If no template defines the holder, its policies go to a state's holder or to the failover check. That is an error
+    /// instead if `may_deny` says that `item` may carry a Deny, because skipping a Deny would allow more than AWS does.
     fn find_and_report_holder(
         &mut self,
         item: &Evaluated<'_>,
-        kind: &'static str,
+        kind: HolderKind,
         node: &TemplateNode,
         may_deny: bool,
-    ) -> Result<Option<&mut Permissions>> {
+    ) -> Result<&mut Holder<Definition>> {
         let name = node.text()?;
         if name.contains(':') {
             return Err(node.expected("a name, as from Ref, and not an ARN"));
         }
 
-        let permissions = self.holders.get_mut(&holder_name(item, kind, name));
-        match permissions {
-            Some(_) => self.report.note_loaded(item.resource, &format!("applies to {name}")),
-            None if may_deny => {
-                return Err(node.at.problem(format!(
-                    "no template defines {name}, so a Deny for it would be lost; define it in the template, or remove it here"
-                )));
-            }
-            None => self.report.note_skipped(item.resource, &format!("for {name}, which no template defines")),
+        let holder = holder_name(item, kind, name);
+        if self.defines(&holder) {
+            self.report.note_loaded(item.resource, &format!("applies to {name}"));
+        } else if may_deny {
+            return Err(node.at.problem(format!(
+                "no template defines {name}, so a Deny for it would be lost; define it in the template, or remove it here"
+            )));
+        } else {
+            let label = format!("for {name}, which no template defines");
+            self.report.skip(item.resource, &label, Skip::harmless(Harmless::CoveredElsewhere));
         }
-        Ok(permissions)
+
+        let target = &item.scope.stack.target;
+        let arn = || format!("arn:{}:iam::{}:{}/{name}", target.region.partition(), target.account, kind.word());
+        Ok(self.holders.entry(holder).or_insert_with(|| Holder::new(arn())))
     }
 
     /// Applies an `AWS::IAM::UserToGroupAddition`.
@@ -292,9 +286,8 @@ impl Translation<'_> {
         for user in item.properties.items_of("Users")? {
             // Assume that the group has a Deny, because its policies may not all be attached yet.
             let may_deny = true;
-            if let Some(permissions) = self.find_and_report_holder(item, USER, user, may_deny)? {
-                permissions.groups.push(group.clone());
-            }
+            let user = self.find_and_report_holder(item, HolderKind::User, user, may_deny)?;
+            user.groups.insert(group.clone(), Definition::of(item));
         }
         Ok(())
     }
@@ -304,25 +297,21 @@ impl Translation<'_> {
     fn attach(&mut self, item: &Evaluated<'_>) -> Result<()> {
         let properties = &item.properties;
         // A managed policy was added earlier, and is read again only to find out whether it may deny.
-        let mut document = self.read_policy(properties.require("PolicyDocument")?, PolicyKind::Identity)?;
-        document.resource = Some(item.resource.id.clone());
-        let may_deny = super::policy::may_deny(document.policy.text());
+        let mut policy = self.read_policy(item, properties.require("PolicyDocument")?)?;
+        policy.definition.resource = Some(item.resource.id.clone());
+        let may_deny = may_deny(&policy.document);
 
         let mut names_any_holder = false;
         for (kind, name_property, list_property) in HOLDERS {
             for name in properties.items_of(list_property)?.iter().chain(properties.get(name_property)?) {
-                // A holder that is skipped below counts too.
                 names_any_holder = true;
-                let Some(permissions) = self.find_and_report_holder(item, kind, name, may_deny)? else {
-                    self.detach(item, kind, name, &document)?;
-                    continue;
-                };
+                let holder = self.find_and_report_holder(item, kind, name, may_deny)?;
                 if item.resource.kind == MANAGED_POLICY {
-                    permissions.iam.attached.insert(item.scope.iam_name(item.resource)?.arn);
+                    holder.attached.insert(item.scope.iam_name(item.resource)?.arn, Definition::of(item));
                 } else {
                     // Each holder gets a copy, so count its bytes toward the size limit of the evaluated templates.
-                    item.scope.charge(&name.at, document.policy.text().len())?;
-                    permissions.add_inline(properties.require("PolicyName")?, document.clone())?;
+                    item.scope.charge(&name.at, policy.document.len())?;
+                    add_inline(holder, properties.require("PolicyName")?, policy.clone())?;
                 }
             }
         }
@@ -334,140 +323,44 @@ impl Translation<'_> {
         Ok(())
     }
 
-    /// Notes that the policy resource `item` belongs to a holder that no template defines.
-    fn detach(
-        &mut self,
-        item: &Evaluated<'_>,
-        kind: &str,
-        holder: &TemplateNode,
-        document: &LocatedPolicy,
-    ) -> Result<()> {
-        let target = &item.scope.stack.target;
-        let kind = kind.trim_start_matches("AWS::IAM::").to_ascii_lowercase();
-        let holder = format!("arn:{}:iam::{}:{kind}/{}", target.region.partition(), target.account, holder.text()?);
-
-        if item.resource.kind == MANAGED_POLICY {
-            self.note_detached(item, &holder, &item.scope.iam_name(item.resource)?.arn, None);
-        } else {
-            item.scope.charge(&item.properties.at, document.policy.text().len())?;
-            self.note_detached(item, &holder, item.properties.require("PolicyName")?.text()?, Some(document));
-        }
-        Ok(())
+    /// Counts a user's copies of its groups' policies toward the size limit.
+    fn charge_for_copies(&self, item: &Evaluated<'_>) -> Result<()> {
+        let user = &self.holders[&holder_name(item, HolderKind::User, &item.scope.iam_name(item.resource)?.name)];
+        let mut copies = user.groups.keys().flat_map(|group| self.holders[group].inline.values());
+        copies.try_for_each(|policy| item.scope.charge(&item.properties.at, policy.document.len()))
     }
 
-    /// Notes the policies of a group that no template's user belongs to. Its members are added elsewhere.
-    fn detach_group_without_members(&mut self, item: &Evaluated<'_>) -> Result<()> {
-        let name = item.scope.iam_name(item.resource)?;
-        let group = holder_name(item, GROUP, &name.name);
-        if self.holders.values().any(|holder| holder.groups.contains(&group)) {
-            return Ok(());
-        }
-
-        let Permissions { inline, iam, .. } = self.holders[&group].clone();
-        for (policy, document) in &inline {
-            self.note_detached(item, &name.arn, policy, Some(document));
-        }
-        for arn in &iam.attached {
-            self.note_detached(item, &name.arn, arn, None);
-        }
-        Ok(())
-    }
-
-    /// Passes a policy of the absent `holder` to the failover check. `name` is the ARN of a managed policy, or comes
-    /// with the document of an `inline` one.
-    fn note_detached(&mut self, item: &Evaluated<'_>, holder: &str, name: &str, inline: Option<&LocatedPolicy>) {
-        let document = inline.map(|located| self.record_lines(holder, Some(name), located.clone()).text().to_owned());
-        let source = Some(item.resource.node.at.to_source());
-        let policy = DetachedPolicy { holder: holder.to_owned(), name: name.to_owned(), document, source };
-        self.report.notes.push((item.resource.stack, Note::DetachedPolicy(policy)));
-    }
-
-    /// Returns the policies of `item`'s holder, together with copies of its groups' policies.
-    fn permissions_with_groups(&self, item: &Evaluated<'_>, holder: &HolderName) -> Result<Permissions> {
-        let own = &self.holders[holder];
-        let mut all = own.clone();
-        for group in &own.groups {
-            let of_group = &self.holders[group];
-            all.iam.attached.extend(of_group.iam.attached.iter().cloned());
-            for (name, document) in &of_group.inline {
-                // Count each copy toward the size limit.
-                item.scope.charge(&item.properties.at, document.policy.text().len())?;
-                all.inline.insert(format!("{}@{name:.GROUP_POLICY_NAME_CHARS$}", group.name), document.clone());
+    /// Builds the users and roles, whose policies must be complete, and notes the policies of all other holders.
+    fn build_principals(&mut self) -> Identities {
+        let mut principals = Vec::new();
+        for (name, holder) in flatten(&self.holders, CopyNames::Shortened) {
+            // Record the lines of the inline policies under their final names.
+            for (policy, InlinePolicy { definition, .. }) in &holder.inline {
+                self.report.add_policy(&holder.arn, Some(policy), definition.lines.clone());
+                if let Some(address) = definition.resource.clone().filter(|_| holder.is_created(&name)) {
+                    let origin = Origin { arn: holder.arn.clone(), policy: Some(policy.clone()), address };
+                    self.report.notes.push((definition.stack, Note::Origin(origin)));
+                }
             }
-        }
-        Ok(all)
-    }
 
-    /// Builds a user or role with all of its policies.
-    fn build_principal(&mut self, item: &Evaluated<'_>) -> Result<Identity> {
-        // `HolderName` needs the type as a `&'static str`.
-        let kind = if item.resource.kind == USER { USER } else { ROLE };
-        let IamName { name, path, unique_id: id, arn } = item.scope.iam_name(item.resource)?;
-        let Permissions { inline, iam, .. } = self.permissions_with_groups(item, &holder_name(item, kind, &name))?;
-
-        // Record the lines of the inline policies under their final names.
-        let mut policies = BTreeMap::new();
-        for (name, document) in inline {
-            if let Some(address) = document.resource.clone() {
-                let origin = Origin { arn: arn.clone(), policy: Some(name.clone()), address };
-                self.report.notes.push((item.resource.stack, Note::Origin(origin)));
+            if !holder.is_created(&name) {
+                let detached = holder.detached(|definition| definition.at.clone()).into_iter();
+                self.report.notes.extend(detached.map(|(place, policy)| (place.stack, Note::DetachedPolicy(policy))));
             }
-            let policy = self.record_lines(&arn, Some(&name), document);
-            policies.insert(name, policy);
+            let at = holder.entity.as_ref().map(|entity| entity.definition.at.clone());
+            principals.extend(at.zip(holder.into_identity(&name)));
         }
-
-        // Build the user or role. Its `boundary` field is for a boundary given as a document, and stays `None`. A
-        // template gives an ARN, which is in `iam.boundary_arn`.
-        let account = item.scope.stack.target.account;
-        let tags = item.tags()?;
-        if kind == USER {
-            return Ok(Identity::User(User {
-                account,
-                path,
-                name,
-                id,
-                created: UNSET,
-                tags,
-                policies,
-                boundary: None,
-                access_keys: Vec::new(),
-                iam,
-            }));
-        }
-
-        // A role also has a trust policy and a session limit, whose default is its minimum of one hour.
-        let trust = self.read_policy(item.properties.require("AssumeRolePolicyDocument")?, PolicyKind::Trust)?;
-        let trust = self.record_lines(&arn, None, trust);
-        let session_seconds_max = match item.properties.get("MaxSessionDuration")? {
-            Some(seconds) => seconds.parse("a number of seconds")?,
-            None => SESSION_SECONDS_MIN,
-        };
-        Ok(Identity::Role(Role {
-            account,
-            path,
-            name,
-            id,
-            created: UNSET,
-            tags,
-            trust,
-            policies,
-            boundary: None,
-            session_seconds_max,
-            iam,
-        }))
+        principals
     }
 }
 
-impl Permissions {
-    /// Adds an inline policy. An identical one may be repeated. Rejects a different one of the same name, because in
-    /// AWS the order of deployment would decide between the two.
-    fn add_inline(&mut self, name: &TemplateNode, document: LocatedPolicy) -> Result<()> {
-        match self.inline.insert(name.text()?.to_owned(), document.clone()) {
-            Some(other) if other.policy != document.policy => Err(name.at.problem(format!(
-                "two inline policies of one role, user or group are named {}; rename one",
-                name.text()?
-            ))),
-            _ => Ok(()),
-        }
+/// Adds an inline policy. An identical one may be repeated. Rejects a different one of the same name, because in AWS the
+/// order of deployment would decide between the two.
+fn add_inline(holder: &mut Holder<Definition>, name: &TemplateNode, policy: InlinePolicy<Definition>) -> Result<()> {
+    match holder.inline.insert(name.text()?.to_owned(), policy.clone()) {
+        Some(other) if other.document != policy.document => Err(name
+            .at
+            .problem(format!("two inline policies of one role, user or group are named {}; rename one", name.text()?))),
+        _ => Ok(()),
     }
 }

@@ -245,9 +245,14 @@ impl TemplateNode {
         Ok(self.get(name)?.map(TemplateNode::map).transpose()?.into_iter().flatten())
     }
 
-    /// Returns an optional field that is `true` or `false`.
+    /// Parses `true` or `false`, in any case, as CloudFormation does.
+    pub(super) fn boolean(&self) -> Result<bool> {
+        self.text()?.to_ascii_lowercase().parse().map_err(|_| self.expected("true or false"))
+    }
+
+    /// Returns an optional field that is a Boolean.
     pub(super) fn flag(&self, name: &str) -> Result<Option<bool>> {
-        self.get(name)?.map(|field| field.parse("true or false")).transpose()
+        self.get(name)?.map(TemplateNode::boolean).transpose()
     }
 
     /// Follows field names through nested mappings. Unlike `get`, treats a value that is no mapping as having no

@@ -5,7 +5,7 @@
 //! remembered, so that `missing::unused_override` can report a name that no template mentions.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The names and values that the user has supplied, and the names that a template has used.
 pub(super) struct Overrides<'a> {
@@ -29,6 +29,14 @@ impl<'a> Overrides<'a> {
         let for_stack = find(&format!("{stack}:{name}"));
         let for_all_stacks = find(name);
         for_stack.or(for_all_stacks)
+    }
+
+    /// Returns the value of each name with a prefix, by the rest of the name. All count as used.
+    pub(super) fn with_prefix(&self, stack: &str, prefix: &str) -> BTreeMap<String, String> {
+        let for_stack = format!("{stack}:");
+        let names = self.values.iter().map(|(name, _)| name.strip_prefix(&for_stack).unwrap_or(name));
+        let entry = |name: &str| Some((name.strip_prefix(prefix)?.to_owned(), self.get(stack, name)?.to_owned()));
+        names.filter_map(entry).collect()
     }
 
     /// Returns a name that no template has used, which is probably misspelled.

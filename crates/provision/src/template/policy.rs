@@ -112,7 +112,7 @@ pub(super) fn add_needs(node: &TemplateNode, needs: &mut Needs) {
 /// refuses to skip such a policy, because Keyrum would then allow more than AWS does.
 ///
 /// Unlike [`accepts_any_placeholder`], this makes no exception for [`PASS_ROLE`]: a Deny of that action counts.
-pub(super) fn may_deny(text: &str) -> bool {
+pub(crate) fn may_deny(text: &str) -> bool {
     let Some(policy) = RawPolicy::parse(text) else {
         return true;
     };

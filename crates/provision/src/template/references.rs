@@ -253,7 +253,7 @@ impl<'a> Scope<'a> {
         }
 
         let is_multi_region = match self.property(resource, "MultiRegion")? {
-            Some(flag) => flag.parse("true or false")?,
+            Some(flag) => flag.boolean()?,
             None => false,
         };
         if let Some(text) = self.supplied_key_id(resource) {

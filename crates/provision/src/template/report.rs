@@ -11,12 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_control::failover::{Gap, Note};
+use keyrum_control::failover::Note;
 
 use super::node::TemplateNode;
 use super::stacks::{Resource, SamOwner, Stack};
 use crate::catalog::{Catalog, LoadedResource, PolicyLines};
 use crate::position::Position;
+use crate::skip::Skip;
 
 /// The outcome of each resource, and the warnings.
 #[derive(Default, Clone)]
@@ -47,9 +48,18 @@ impl Report {
         self.catalog.warnings.push((at.clone(), text));
     }
 
-    /// Tells the failover check that the stack with this index has something at a line that Keyrum does not load.
-    pub(super) fn add_gap(&mut self, stack: usize, at: &Position, gap: Gap) {
-        self.notes.push((stack, Note::Gap(Gap { source: Some(at.to_source()), ..gap })));
+    /// Records that a resource is not loaded, wholly or in part. The summary lists it under `label`.
+    pub(super) fn skip(&mut self, resource: &Resource, label: &str, skip: Skip) {
+        let ids = self.skipped.entry(resource.stack).or_default().entry(label.to_owned()).or_default();
+        if ids.last() != Some(&resource.id) {
+            ids.push(resource.id.clone());
+        }
+        self.skip_in(resource.stack, &resource.id, &resource.node.at, skip);
+    }
+
+    /// Records that the input `name` of the stack with this index is not loaded, without a line in the summary.
+    pub(super) fn skip_in(&mut self, stack: usize, name: &str, at: &Position, skip: Skip) {
+        self.notes.extend(skip.record(name, at, &mut self.catalog.unknown).map(|note| (stack, note)));
     }
 
     /// Reports a loaded resource that has an ARN, and adds it to its stack's resources.
@@ -94,12 +104,6 @@ impl Report {
     pub(super) fn note_loaded(&mut self, resource: &Resource, outcome: &str) {
         let line = format!("{}: {outcome}", resource.id);
         self.loaded.entry(resource.stack).or_default().push(line);
-    }
-
-    /// Lists a resource in the summary as skipped, wholly or in part.
-    pub(super) fn note_skipped(&mut self, resource: &Resource, reason: &str) {
-        let groups = self.skipped.entry(resource.stack).or_default();
-        groups.entry(reason.to_owned()).or_default().push(resource.id.clone());
     }
 
     /// Returns the summary, and removes the lines about the stacks from the report.

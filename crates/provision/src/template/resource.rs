@@ -5,12 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_control::failover::{Gap, GapKind};
-
 use super::functions::Scope;
 use super::node::{Result, TemplateNode, Value};
 use super::report::Report;
 use super::stacks::{Resource, SAM_TRANSFORM};
+use crate::skip::{Kept, Skip};
 
 const ATTRIBUTES: &[&str] = &[
     "Type",
@@ -45,27 +44,34 @@ pub(super) fn check_attributes(resource: &Resource, report: &mut Report) -> Resu
     Ok(())
 }
 
+fn is_word(word: &str) -> bool {
+    !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric())
+}
+
+/// Returns whether a type is `Custom::NAME`, or has at least three words, as in `AWS::KMS::Key`.
+pub(super) fn is_valid_type(kind: &str) -> bool {
+    let segments = Vec::from_iter(kind.split("::"));
+    segments[0] == "Custom" || (segments.len() >= 3 && segments.into_iter().all(is_word))
+}
+
 /// Warns if CloudFormation would reject the logical ID or the type of a resource, whether or not Keyrum loads it.
 pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &mut Report) {
     let Resource { id, kind, node, .. } = resource;
     let at = &node.at;
-    let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
 
     // A generated role's ID is its owner's with a suffix, so the warning about the owner is enough.
     if !is_word(id) && resource.sam_owner.is_none() {
         report.warn(at, format!("CloudFormation would reject the logical ID {id:?}; use only letters and digits"));
     }
 
-    // A type is `Custom::NAME`, or has at least three words, as in `AWS::KMS::Key`.
-    let segments = Vec::from_iter(kind.split("::"));
-    let is_valid_type = segments[0] == "Custom" || (segments.len() >= 3 && segments.into_iter().all(is_word));
-    if !is_valid_type {
+    if !is_valid_type(kind) {
         let text = format!(
             "{id} is not loaded, and CloudFormation would reject its type {kind:?}; write a type such as AWS::KMS::Key"
         );
         report.warn(at, text.clone());
         // It may have been meant as a policy, so list it among the resources that could deny what Keyrum allows.
-        report.add_gap(resource.stack, at, Gap::new(id, GapKind::Permissions, text));
+        let kept = Kept::Declaration(scope.stack.target.clone(), id.clone());
+        report.skip_in(resource.stack, id, at, Skip::permissions(None, text).keeping([kept]));
     }
 
     if kind.starts_with("AWS::Serverless::") && !scope.stack.uses_sam() {
@@ -101,12 +107,37 @@ impl<'a> Evaluated<'a> {
 
     /// Returns the tags of the stack and of the resource. Of two tags with one name, the resource's or the later wins.
     pub(super) fn tags(&self) -> Result<BTreeMap<String, String>> {
-        let mut tags = self.scope.stack.target.tags.clone();
-        for tag in self.properties.items_of("Tags")? {
-            tag.check_fields(&["Key", "Value"])?;
-            let value = tag.text_of("Value")?.unwrap_or_default();
-            tags.insert(tag.require("Key")?.text()?.to_owned(), value.to_owned());
-        }
+        let mut tags = stack_tags(self.scope)?;
+        add_tags(self.properties.items_of("Tags")?, &mut tags)?;
         Ok(tags)
     }
+}
+
+/// Returns a stack's tags. A nested stack has those of its parent, and those of the resource that creates it.
+fn stack_tags(scope: Scope<'_>) -> Result<BTreeMap<String, String>> {
+    let Some((parent, resource)) = scope.parent() else {
+        return Ok(scope.stack.target.tags.clone());
+    };
+
+    let mut tags = stack_tags(parent)?;
+    match parent.property(resource, "Tags")? {
+        // SAM writes tags as a mapping.
+        Some(TemplateNode { value: Value::Map(own), .. }) => {
+            for (name, value) in own.iter().filter(|(_, value)| !value.is_null()) {
+                tags.insert(name.clone(), value.text()?.to_owned());
+            }
+        }
+        Some(own) => add_tags(own.list()?, &mut tags)?,
+        None => {}
+    }
+    Ok(tags)
+}
+
+fn add_tags(list: &[TemplateNode], tags: &mut BTreeMap<String, String>) -> Result<()> {
+    for tag in list {
+        tag.check_fields(&["Key", "Value"])?;
+        let value = tag.text_of("Value")?.unwrap_or_default();
+        tags.insert(tag.require("Key")?.text()?.to_owned(), value.to_owned());
+    }
+    Ok(())
 }

@@ -14,6 +14,7 @@ use super::node::{Map, Result, TemplateNode, Value};
 use super::report::Report;
 use super::resource::{Evaluated, check_attributes};
 use super::stacks::{Resource, SamOwner};
+use crate::skip::{Harmless, Kept, Part, Skip};
 
 /// The names of the policy templates that have no action of KMS, STS or IAM, separated by whitespace.
 const OTHER_TEMPLATES: &str = include_str!("sam_policy_templates.txt");
@@ -140,7 +141,19 @@ pub(super) fn role<'a>(
     let globals = scope.stack.template.find(&["Globals", "Function"]).filter(|_| owner == SamOwner::Function);
     for source in [globals, resource.node.get("Properties")?].into_iter().flatten() {
         for name in source.map()?.keys().filter(|name| !known_properties.contains(&name.as_str())) {
-            report.note_skipped(resource, &format!("only the {noun}'s unknown property {name}"));
+            // SAM rejects a misspelled property, but a macro can add any.
+            let skip = if name.starts_with("Fn::") {
+                let arn = scope.iam_name(resource)?.arn;
+                let parts = [Part::InlinePolicy(None), Part::AttachedPolicy(None), Part::Boundary];
+                Skip::permissions(
+                    Some(&arn),
+                    format!("{} gets properties from {name}, which Keyrum cannot run", resource.id),
+                )
+                .keeping(parts.map(|part| Kept::Part(arn.clone(), part)))
+            } else {
+                Skip::harmless(Harmless::NoEffectInAws)
+            };
+            report.skip(resource, &format!("only the {noun}'s unknown property {name}"), skip);
         }
     }
 

@@ -86,6 +86,11 @@ impl Stack {
 }
 
 impl Target {
+    /// Returns the target of the nested stack that the resource with a logical ID creates.
+    pub(super) fn nested(&self, id: &str) -> Self {
+        Self { name: format!("{}-{id}", self.name), ..self.clone() }
+    }
+
     /// Returns the value of `AWS::URLSuffix`.
     pub(super) fn url_suffix(&self) -> &'static str {
         match self.region.partition() {
@@ -94,11 +99,12 @@ impl Target {
         }
     }
 
-    /// Applies the `--seed-parameter` values for `AWS::Region`, `AWS::AccountId` and `AWS::StackName`. Returns whether
-    /// the name was overridden. An invalid value is reported at the line `at`.
+    /// Applies the `--seed-parameter` values for `AWS::Region`, `AWS::AccountId`, `AWS::StackName` and the stack's tags.
+    /// Returns whether the name was overridden. An invalid value is reported at the line `at`.
     pub(super) fn apply_pseudo_parameters(&mut self, overrides: &Overrides<'_>, at: &Position) -> Result<bool> {
         let get = |name| overrides.get(&self.name, name);
         let [region, account, name] = ["AWS::Region", "AWS::AccountId", "AWS::StackName"].map(get);
+        self.tags.extend(overrides.with_prefix(&self.name, "AWS::StackTags."));
 
         if let Some(region) = region {
             self.region = at.text(region).parse("a Region in --seed-parameter AWS::Region")?;
@@ -183,8 +189,7 @@ impl<'a> Loader<'a> {
         for NestedTemplate { id, file, at } in nested {
             self.check_nesting(index, &file, &at)?;
             let template = self.read(&file, &at)?;
-            let child_target = Target { name: format!("{}-{id}", target.name), ..target.clone() };
-            let child = self.add_stack(template, child_target, Some((index, id.clone())))?;
+            let child = self.add_stack(template, target.nested(&id), Some((index, id.clone())))?;
             self.stacks[index].resources.entry(id).and_modify(|resource| resource.child = Some(child));
         }
         Ok(index)

@@ -113,7 +113,9 @@ fn key_properties_apply_or_are_rejected() {
         ("KeySpec: HMAC_256, KeyUsage: GENERATE_VERIFY_MAC", "HMAC_256 GENERATE_VERIFY_MAC"),
         ("EnableKeyRotation: True, RotationPeriodInDays: 90", "Some(90)"),
         ("Enabled: false", "enabled=false"),
+        ("Enabled: 'FALSE'", "enabled=false"),
         ("MultiRegion: true", ":key/mrk-"),
+        ("MultiRegion: 'True'", ":key/mrk-"),
         ("", "skipped Bucket (AWS::S3::Bucket)"),
         ("KeySpec: HMAC_256", "app.yaml:9: `KeyUsage` cannot be ENCRYPT_DECRYPT"),
         ("KeyPolicies: {}", "app.yaml:9: `KeyPolicies` is unknown"),
@@ -227,6 +229,21 @@ Resources:
         let text = describe(dir.path(), None, &[]);
         assert!(text.contains(expected), "{text}");
     }
+}
+
+/// Catches a stack's tag that does not reach its keys, or that replaces a nearer one.
+#[test]
+fn keys_get_the_tags_of_their_stacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let child = "Resources: {Key: {Type: AWS::KMS::Key, Properties: {Tags: [{Key: d, Value: key}]}}}";
+    std::fs::write(dir.path().join("child.yaml"), child).unwrap();
+    let parent = "Resources: {Child: {Type: AWS::CloudFormation::Stack, Properties: {TemplateURL: child.yaml,
+        Tags: [{Key: c, Value: child}, {Key: d, Value: child}]}}}";
+
+    let tags = ["AWS::StackTags.a=all", "app:AWS::StackTags.b=app", "AWS::StackTags.b=all", "AWS::StackTags.c=all"];
+    let text = describe(&dir.path().join("app.yaml"), Some(parent), &tags);
+    assert!(text.contains("[(a, all), (b, app), (c, child), (d, key)]"), "{text}");
+    check(child, &["other:AWS::StackTags.a=b"], &["is not a parameter"]);
 }
 
 /// Catches a small template that exhausts memory, time or the stack.
@@ -521,6 +538,17 @@ fn custom_resources_leave_a_gap_where_they_can_matter() {
         ),
         ("{Type: Custom::Own, Properties: {Create: {service: KMS, action: untagResource}}}", Some("kind:key-settings")),
         ("{Type: Custom::Own, Properties: {Create: {service: Lambda, action: tagResource}}}", None),
+        (
+            "{Type: Custom::Own, Properties: {Create: {service: IAM, action: detachRolePolicy}}}",
+            Some("kind:permissions"),
+        ),
+        ("{Type: Acme::Keys::Copy, Properties: {Key: !GetAtt Key.Arn}}", Some("kind:key,")),
+        ("{Type: Acme::Monitors::Monitor}", None),
+        ("{Type: Acme::Security::Role::MODULE}", Some("kind:permissions")),
+        (
+            "{Type: AWS::SecretsManager::Secret, Properties: {ReplicaRegions: [{Region: eu-west-1, KmsKeyId: !Ref Required}]}}",
+            Some("of a replica of It is unknown"),
+        ),
         ("{Type: Custom::LogRetention, Properties: {Days: 1}}", None),
         ("{Type: Custom::CDKBucketDeployment, Properties: {Key: !Ref Key}}", None),
         ("{Type: Custom::AWS, Properties: {Create: {service: EC2, action: createKeyPair}}}", None),

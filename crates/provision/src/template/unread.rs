@@ -1,12 +1,13 @@
 //! Applies the table in [`crate::unread`] to the skipped resources of CloudFormation templates.
 
-use keyrum_control::failover::{Gap, GapKind, Note};
+use keyrum_control::failover::{GapKind, Note};
 use serde_json::{Value as Json, json};
 
 use super::functions::{Evaluator, Scope};
 use super::node::{Missing, Result, TemplateNode, Value};
 use super::report::Report;
 use super::stacks::Resource;
+use crate::skip::{Harmless, Kept, Skip};
 use crate::unread::{Effect, PropertyValue, Rule};
 
 /// Reports each resource that has a rule as skipped, and adds its gaps.
@@ -20,15 +21,21 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
         let is_deployed = scope.is_deployed(node).unwrap_or(true);
         let values = |name: &str| values_of(scope, resource, name).unwrap_or_else(|_| vec![PropertyValue::Unknown]);
         if is_deployed && let Some(effect) = rule.effect(values) {
-            report.note_skipped(resource, &format!("{kind}; WARNING: it could deny what Keyrum allows"));
+            let label = format!("{kind}; WARNING: it could deny what Keyrum allows");
             let reason = format!("{id} ({kind}) is not loaded");
-            report.add_gap(resource.stack, &node.at, Gap::new(id, GapKind::Permissions, &reason));
+            let target = &scope.stack.target;
+            let contents = match rule {
+                Rule::NestedStack => Some(Kept::Stack(target.nested(id))),
+                Rule::Module => Some(Kept::DeclarationsFrom(target.clone(), id.clone())),
+                _ => None,
+            };
+            report.skip(resource, &label, Skip::permissions(None, &reason).keeping(contents));
             if effect == Effect::KeysAndPermissions {
-                let reason = format!("{reason}, and may create replicas");
-                report.add_gap(resource.stack, &node.at, Gap::new(id, GapKind::Key, reason));
+                report.skip(resource, &label, Skip::gap(GapKind::Key, format!("{reason}, and may create replicas")));
             }
         } else {
-            report.note_skipped(resource, kind);
+            let why = if is_deployed { Harmless::NotAboutKms } else { Harmless::NoEffectInAws };
+            report.skip(resource, kind, Skip::harmless(why));
             report.notes.push((resource.stack, Note::PossibleGap { name: id.clone() }));
         }
     }

@@ -55,7 +55,12 @@ pub(super) struct Iam {
 impl Iam {
     /// Returns whether the call has succeeded.
     pub(super) fn is_complete(&self) -> bool {
-        self.principal_lists().into_iter().all(Option::is_some) && self.policies.is_some()
+        self.principal_lists().into_iter().all(Option::is_some) && self.policies.is_some() && !self.is_partial()
+    }
+
+    /// Returns whether this is only one page of the response.
+    pub(super) fn is_partial(&self) -> bool {
+        self.is_truncated || self.next_token.is_some()
     }
 
     /// Returns whether two complete responses show different identities. The order does not count. Nor do the versions and
@@ -88,7 +93,7 @@ pub(super) struct Principal {
     #[serde(alias = "RoleId", alias = "UserId", alias = "GroupId")]
     pub(super) unique_id: Option<String>,
     pub(super) description: Option<String>,
-    pub(super) max_session_duration: Option<u64>,
+    pub(super) max_session_duration: Option<u32>,
     pub(super) assume_role_policy_document: Option<Document>,
     #[serde(default, alias = "RolePolicyList", alias = "UserPolicyList", alias = "GroupPolicyList")]
     pub(super) inline_policies: Vec<InlinePolicy>,

@@ -1,13 +1,14 @@
 //! Reads the keys under which Secrets Manager and S3 copy data to another Region, for the failover check.
 
 use keyrum_authz::one_or_many;
-use keyrum_control::failover::{DataCopy, Note};
+use keyrum_control::failover::{DataCopy, GapCause, Note};
 use keyrum_types::last_field_of;
 use serde_json::Value;
 
 use super::context::Context;
 use super::instance::{Instance, Kind};
 use crate::deployed::inventory::Inventory;
+use crate::skip::Skip;
 
 impl Context<'_> {
     /// Adds a note for each replica of a secret, and for each replication rule of a bucket, whose key is known.
@@ -16,6 +17,11 @@ impl Context<'_> {
             let definition = self.definition(consumer);
             let copies =
                 if consumer.kind == Kind::Secret { self.secret_copies(consumer) } else { self.bucket_copies(consumer) };
+            let keys = ["replica.kms_key_id", "replica.region", "rule.destination.encryption_configuration"];
+            if keys.iter().any(|path| consumer.is_unknown(path)) {
+                let skip = Skip::permissions(None, "the plan does not know the key or the Region of its replica");
+                inventory.report.skip(&definition, skip.caused_by(GapCause::KnownAfterApply));
+            }
             for copy in copies {
                 let source = Some(inventory.report.position(&definition).to_source());
                 inventory.report.note(&definition, Note::DataCopy(DataCopy { source, ..copy }));

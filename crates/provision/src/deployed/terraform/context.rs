@@ -9,7 +9,7 @@ use keyrum_types::{AccountId, Region, account_id_of, partition_of, region_of};
 use super::document::State;
 use super::instance::{Instance, Kind};
 use super::outlook::Outlook;
-use crate::deployed::inventory::Inventory;
+use crate::deployed::inventory::{Inventory, is_same_policy};
 use crate::deployed::report::Definition;
 use crate::target::Target;
 use crate::unread::Rule;
@@ -35,8 +35,8 @@ pub(super) struct Context<'a> {
     /// The Region that `--seed-file @REGION=FILE` names.
     given_region: Option<Region>,
     pub(super) partition: &'a str,
-    /// What a plan creates and keeps. Empty for a state.
-    pub(super) outlook: Outlook<'a>,
+    /// What a plan creates. Empty for a state.
+    pub(super) outlook: Outlook,
     in_file: Evidence,
     by_provider: BTreeMap<&'a str, Evidence>,
 }
@@ -97,8 +97,7 @@ impl<'a> Context<'a> {
         let claim = (instance.address.clone(), policy.to_owned());
         let (rival, other) = inventory.policy_claims.insert((self.state.is_plan, subject), claim)?;
 
-        let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
-        (parse(policy) != parse(&other))
+        (!is_same_policy(policy, &other))
             .then(|| format!("{rival} sets the same policy to something else, and either may be in effect"))
     }
 

@@ -18,16 +18,17 @@ use serde_json::{Map, Value};
 use super::configuration::{Configuration, ProviderRegion, Variable};
 use super::instance::{Instance, Kind};
 use super::policy_document::LateDocument;
-use crate::deployed::inventory::HolderKind;
+use crate::holders::HolderKind;
 
-/// The attributes that Keyrum reads, in order. `grant_token` and `key_material_base64` are not among them.
-const ATTRIBUTES: [&str; 74] = [
+/// The attributes that Keyrum reads, in order. `grant_token` and [`MATERIAL`] are not among them.
+const ATTRIBUTES: [&str; 78] = [
     "accounts",
     "arn",
     "assume_role_policy",
     "bucket",
     "constraints",
     "content",
+    "control_identifier",
     "custom_key_store_id",
     "customer_master_key_spec",
     "description",
@@ -39,6 +40,7 @@ const ATTRIBUTES: [&str; 74] = [
     "group",
     "group_name",
     "groups",
+    "id",
     "inline_policy",
     "is_enabled",
     "key_id",
@@ -80,6 +82,7 @@ const ATTRIBUTES: [&str; 74] = [
     "rule",
     "server_side_encryption_configuration",
     "service_name",
+    "session_policy",
     "source_json",
     "source_policy_documents",
     "statement",
@@ -96,7 +99,11 @@ const ATTRIBUTES: [&str; 74] = [
     "user_name",
     "users",
     "version",
+    "vpc_endpoint_id",
 ];
+
+/// The attribute with imported key material. Only whether it is set is kept.
+pub(super) const MATERIAL: &str = "key_material_base64";
 
 /// The relevant resources of a state or plan.
 #[derive(Clone, Default)]
@@ -290,6 +297,9 @@ impl<'de> Visitor<'de> for Attributes {
         while let Some(name) = members.next_key::<String>()? {
             if ATTRIBUTES.binary_search(&name.as_str()).is_ok() {
                 self.0.insert(name, members.next_value()?);
+            } else if name == MATERIAL {
+                let is_set = members.next_value::<Option<IgnoredAny>>()?.is_some();
+                self.0.insert(name, is_set.into());
             } else {
                 members.next_value::<IgnoredAny>()?;
             }
@@ -402,14 +412,19 @@ impl State {
     /// Returns whether two files describe one deployment of a root module, because both have the same object at the same
     /// address. The address alone is not enough, because one module can be deployed several times.
     fn overlaps(&self, other: &Self) -> bool {
-        let objects = BTreeSet::from_iter(other.instances.iter().chain(&other.previous).filter_map(address_and_arn));
-        self.instances.iter().chain(&self.previous).filter_map(address_and_arn).any(|object| objects.contains(&object))
+        let objects = BTreeSet::from_iter(other.objects());
+        self.objects().any(|object| objects.contains(&object))
+    }
+
+    fn objects(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.instances.iter().chain(&self.previous).chain(&self.organization).filter_map(address_and_arn)
     }
 
     /// Returns whether two files are different versions of one state or plan.
     pub(in crate::deployed) fn contradicts(&self, other: &Self) -> bool {
         fn contents(state: &State) -> BTreeMap<&str, &Map<String, Value>> {
-            state.instances.iter().map(|instance| (instance.address.as_str(), &instance.attributes)).collect()
+            let instances = state.instances.iter().chain(&state.organization);
+            instances.map(|instance| (instance.address.as_str(), &instance.attributes)).collect()
         }
         self.is_plan == other.is_plan && self.overlaps(other) && contents(self) != contents(other)
     }
@@ -508,6 +523,7 @@ impl State {
                 continue;
             }
             instance.is_new = does("create");
+            instance.is_changed = does("create") || does("update");
             configured.note_unknown_values(&mut instance, &after_unknown.0);
             instances.insert(instance.address.clone(), instance);
         }
@@ -555,6 +571,7 @@ fn instance_of(address: &str, kind: Kind, attributes: Attributes) -> Instance {
         links: Vec::new(),
         shares_other_services: false,
         is_new: false,
+        is_changed: false,
     }
 }
 

@@ -4,17 +4,17 @@
 //! two lists are as old as the role's last refresh, so a resource of its own takes precedence. A *holder* is a role, user
 //! or group.
 
-use keyrum_control::failover::{ListedPolicies, Note, UnknownValue};
-use keyrum_types::{AccountId, account_id_of, partition_of};
-use serde_json::{Value, json};
+use keyrum_control::failover::{GapCause, ListedPolicies, Note, UnknownValue};
+use keyrum_types::{account_id_of, partition_of};
+use serde_json::json;
 
 use super::context::{Context, only};
 use super::instance::{Instance, Kind};
-use crate::deployed::inventory::{
-    Entity, Holder, HolderKind, HolderName, InlinePolicy, Inventory, ManagedPolicy, SummarizedGap,
-};
+use crate::deployed::inventory::{Entity, Held, Holder, Inventory, ManagedPolicy, SummarizedGap};
 use crate::deployed::repair::policy_concerns_kms;
 use crate::deployed::report::Definition;
+use crate::holders::{HolderKind, HolderName, InlinePolicy};
+use crate::skip::{Harmless, Kept, Part, Skip};
 
 impl Context<'_> {
     /// Returns the ARN that a holder or managed policy has or will have. `word` is its type in the ARN.
@@ -34,7 +34,12 @@ impl Context<'_> {
     /// Notes that the account in an identity's ARN is a guess, if the resource's file shows none and its policy can matter.
     fn note_guessed_account(&self, instance: &Instance, arn: &str, inventory: &mut Inventory) {
         if self.possible_accounts(instance).is_empty() && instance.text("policy").is_none_or(policy_concerns_kms) {
-            inventory.report.guessed_account(&self.definition(instance), arn);
+            let reason = format!(
+                "its file shows no account, so {arn} was assumed, but the key admits another account; add the data \
+                 source aws_caller_identity to its module"
+            );
+            let skip = Skip::permissions(Some(arn), reason).caused_by(GapCause::GuessedAccount);
+            inventory.report.skip(&self.definition(instance), skip);
         }
     }
 
@@ -42,20 +47,21 @@ impl Context<'_> {
         let definition = self.definition(instance);
         let Some(arn) = self.iam_arn(instance, kind.word(), inventory) else {
             let reason = "it is not loaded, because the plan does not know its name or account";
-            let late = instance.is_new.then_some(UnknownValue::Attachment);
-            return inventory.report.late_permissions_gap(&definition, None, reason, late);
+            let skip = Skip::permissions(None, reason).late_if(instance.is_new, UnknownValue::Attachment);
+            return inventory.report.skip(&definition, skip);
         };
         self.note_guessed_account(instance, &arn, inventory);
-        for (name, value) in [
-            ("inline_policy", UnknownValue::Policy),
-            ("managed_policy_arns", UnknownValue::Attachment),
-            ("permissions_boundary", UnknownValue::Boundary),
-            ("tags", UnknownValue::Tags),
+        for (name, value, parts) in [
+            ("inline_policy", UnknownValue::Policy, unknown_inline_policies(instance)),
+            ("managed_policy_arns", UnknownValue::Attachment, vec![Part::AttachedPolicy(None)]),
+            ("permissions_boundary", UnknownValue::Boundary, vec![Part::Boundary]),
+            ("tags", UnknownValue::Tags, vec![Part::Tags]),
         ] {
             if instance.is_unknown(name) {
-                let reason = format!("the plan does not know its `{name}`");
-                inventory.report.late_permissions_gap(&definition, Some(&arn), &reason, Some(value));
-                inventory.report.leave_undetermined(&arn);
+                let skip = Skip::permissions(Some(&arn), format!("the plan does not know its `{name}`")).late(value);
+                inventory
+                    .report
+                    .skip(&definition, skip.keeping(parts.into_iter().map(|part| Kept::Part(arn.clone(), part))));
             }
         }
 
@@ -63,25 +69,24 @@ impl Context<'_> {
         let deny_all = || format!("arn:{}:iam::aws:policy/AWSDenyAll", self.partition);
         let unknown_boundary = instance.is_unknown("permissions_boundary").then(deny_all);
         let entity = Entity {
-            definition: definition.clone(),
             unique_id: instance.text("unique_id").map(str::to_owned),
             description: instance.text("description").map(str::to_owned),
             tags: instance.tags(),
             boundary_arn: instance.text("permissions_boundary").map(str::to_owned).or(unknown_boundary),
             trust: instance.text("assume_role_policy").map(str::to_owned),
-            session_seconds_max: instance.get("max_session_duration").as_u64(),
+            session_seconds_max: instance.get("max_session_duration").as_u64().and_then(|it| it.try_into().ok()),
+            ..Entity::new(definition.clone(), &arn)
         };
         let Some(holder) = inventory.define_holder(kind, &arn, entity) else {
             return;
         };
 
         // An empty block stands for "no inline policies".
-        for block in instance.items("inline_policy") {
-            if let (Some(name), Some(document)) = (block["name"].as_str(), block["policy"].as_str())
-                && !document.is_empty()
-            {
+        for (index, block) in instance.items("inline_policy").iter().enumerate() {
+            if let Some(document) = block["policy"].as_str().filter(|document| !document.is_empty()) {
+                let name = block["name"].as_str().filter(|name| !name.is_empty());
                 let policy = InlinePolicy { definition: definition.clone(), document: document.to_owned() };
-                holder.inline.entry(name.to_owned()).or_insert(policy);
+                holder.inline.entry(name.map_or_else(|| format!("unnamed-{index}"), str::to_owned)).or_insert(policy);
             }
         }
         for arn in instance.texts("managed_policy_arns") {
@@ -93,17 +98,16 @@ impl Context<'_> {
     pub(super) fn define_service_linked_role(&self, instance: &Instance, inventory: &mut Inventory) {
         // The ARN ends in `role/aws-service-role/SERVICE/NAME`.
         let Some((arn, service)) = instance.text("arn").and_then(|arn| Some((arn, arn.split('/').nth(2)?))) else {
-            return;
+            // The failover check tries the role anyway if a key policy or grant names it.
+            return inventory.report.skip(&self.definition(instance), Skip::harmless(Harmless::CoveredElsewhere));
         };
         let statement = json!({ "Effect": "Allow", "Principal": { "Service": service }, "Action": "sts:AssumeRole" });
         let entity = Entity {
-            definition: self.definition(instance),
             unique_id: instance.text("unique_id").map(str::to_owned),
             description: instance.text("description").map(str::to_owned),
             tags: instance.tags(),
-            boundary_arn: None,
             trust: Some(json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string()),
-            session_seconds_max: None,
+            ..Entity::new(self.definition(instance), arn)
         };
         inventory.define_holder(HolderKind::Role, arn, entity);
     }
@@ -122,22 +126,6 @@ impl Context<'_> {
         }
     }
 
-    /// Removes what a plan takes out of a holder's own lists. Another file, such as an export, can still have it.
-    pub(super) fn retract_lists(&self, previous: &Instance, kind: HolderKind, inventory: &mut Inventory) {
-        let name = previous.text("arn").and_then(|arn| holder_name(kind, arn));
-        let Some(holder) = name.and_then(|name| inventory.holders.get_mut(&name)) else {
-            return;
-        };
-
-        let planned = self.state.planned(&previous.address);
-        let is_dropped = |list: &str, is_it: &dyn Fn(&Value) -> bool| {
-            previous.items(list).iter().any(is_it)
-                && planned.is_none_or(|it| !it.is_new && !it.is_unknown(list) && !it.items(list).iter().any(is_it))
-        };
-        holder.inline.retain(|name, _| !is_dropped("inline_policy", &|block| block["name"] == *name));
-        holder.attached.retain(|policy, _| !is_dropped("managed_policy_arns", &|item| item == policy));
-    }
-
     pub(super) fn define_policy(&self, instance: &Instance, inventory: &mut Inventory) {
         let definition = self.definition(instance);
         let arn = self.iam_arn(instance, "policy", inventory);
@@ -146,17 +134,9 @@ impl Context<'_> {
             if is_late {
                 inventory.report.late_policies.extend(arn.clone());
             }
-            inventory.report.leave_undetermined(arn.unwrap_or_default());
-            if instance.text("policy").is_none_or(policy_concerns_kms) {
-                let reason = "it is not loaded, because the plan does not know its document or its name";
-                inventory.report.late_permissions_gap(
-                    &definition,
-                    None,
-                    reason,
-                    is_late.then_some(UnknownValue::Policy),
-                );
-            }
-            return;
+            let reason = "it is not loaded, because the plan does not know its document or its name";
+            let skip = gap_if_about_kms(instance, reason).late_if(is_late, UnknownValue::Policy);
+            return inventory.report.skip(&definition, skip.keeping(arn.map(Kept::Resource)));
         };
 
         let policy = ManagedPolicy {
@@ -170,20 +150,6 @@ impl Context<'_> {
         inventory.add_policy(arn, policy);
     }
 
-    /// Returns the account of the holder that a resource names. Among several, it is the one that has such a holder.
-    fn holder_account(
-        &self,
-        instance: &Instance,
-        kind: HolderKind,
-        name: &str,
-        inventory: &Inventory,
-    ) -> Option<AccountId> {
-        let in_file = self.possible_accounts(instance);
-        let accounts = if in_file.is_empty() { &inventory.accounts } else { in_file };
-        let has_holder = |account: &&AccountId| inventory.holders.contains_key(&HolderName::new(kind, **account, name));
-        only(accounts.iter().filter(has_holder)).copied().or_else(|| self.account(instance, inventory))
-    }
-
     /// Returns the holder that a resource names. If its name or account is unknown, adds a gap instead.
     fn find_holder<'i>(
         &self,
@@ -192,20 +158,24 @@ impl Context<'_> {
         name: Option<&str>,
         inventory: &'i mut Inventory,
     ) -> Option<(HolderName, &'i mut Holder)> {
-        let account = name.and_then(|name| self.holder_account(instance, kind, name, inventory));
+        // Among several accounts, it is the one that has such a holder.
+        let possible = name.map_or_default(|name| self.possible_holders(instance, kind, name, inventory));
+        let account = only(&possible).map(|holder| holder.account).or_else(|| self.account(instance, inventory));
         let (Some(name), Some(account)) = (name, account) else {
-            if instance.text("policy").is_none_or(policy_concerns_kms) {
-                let word = kind.word();
-                let reason = match name {
-                    Some(_) => format!("it is not loaded, because the account of its {word} is unknown"),
-                    None => format!("the plan does not know its {word}"),
-                };
-                if name.is_none() {
-                    self.note_possible_holders(instance, kind, &reason, inventory);
-                }
-                let late = (self.state.is_plan && name.is_none()).then_some(UnknownValue::Attachment);
-                inventory.report.late_permissions_gap(&self.definition(instance), None, &reason, late);
+            let word = kind.word();
+            let reason = match name {
+                Some(_) => format!("it is not loaded, because the account of its {word} is unknown"),
+                None => format!("the plan does not know its {word}"),
+            };
+            if name.is_none() && instance.text("policy").is_none_or(policy_concerns_kms) {
+                self.note_possible_holders(instance, kind, &reason, inventory);
             }
+
+            let arns = possible.iter().filter_map(|name| Some(&inventory.holders.get(name)?.arn));
+            let kept = Vec::from_iter(arns.flat_map(|arn| self.kept_policies(instance, arn)));
+            let is_late = self.state.is_plan && name.is_none();
+            let skip = gap_if_about_kms(instance, &reason).late_if(is_late, UnknownValue::Attachment);
+            inventory.report.skip(&self.definition(instance), skip.keeping(kept));
             return None;
         };
 
@@ -226,49 +196,8 @@ impl Context<'_> {
 
         for holder in self.state.instances.iter().filter(|it| it.is_new && it.kind == Kind::Holder(kind)) {
             if let Some(arn) = self.iam_arn(holder, kind.word(), inventory) {
-                inventory.report.late_permissions_gap(
-                    &self.definition(instance),
-                    Some(&arn),
-                    reason,
-                    Some(UnknownValue::Holder),
-                );
-            }
-        }
-    }
-
-    /// Returns the holders that a resource gives a policy, each as its kind and its name if that is known.
-    fn named_holders(instance: &Instance) -> Vec<(HolderKind, Option<&str>)> {
-        match instance.kind {
-            Kind::InlinePolicy(kind) | Kind::Attachment(kind) => vec![(kind, instance.text(kind.word()))],
-            Kind::ExclusiveInline(kind) | Kind::ExclusiveAttached(kind) => {
-                vec![(kind, instance.text(&format!("{}_name", kind.word())))]
-            }
-            _ => {
-                let kinds = [HolderKind::Role, HolderKind::User, HolderKind::Group].into_iter();
-                kinds.flat_map(|kind| names_in(instance, kind).into_iter().map(move |name| (kind, name))).collect()
-            }
-        }
-    }
-
-    /// Removes from its holders what an exclusive list lacks, or what a plan's `previous` resource gave them. The holders'
-    /// own lists can still have it.
-    pub(super) fn retract_policies(&self, instance: &Instance, inventory: &mut Inventory) {
-        for (kind, name) in Self::named_holders(instance) {
-            let holder = name.and_then(|name| {
-                let account = self.holder_account(instance, kind, name, inventory)?;
-                Some(HolderName::new(kind, account, name))
-            });
-            let Some(holder) = holder.and_then(|name| inventory.holders.get_mut(&name)) else {
-                continue;
-            };
-
-            let is_listed =
-                |list: &str, name: &str| instance.is_unknown(list) || instance.texts(list).any(|it| it == name);
-            match instance.kind {
-                Kind::ExclusiveInline(_) => holder.inline.retain(|name, _| is_listed("policy_names", name)),
-                Kind::ExclusiveAttached(_) => holder.attached.retain(|arn, _| is_listed("policy_arns", arn)),
-                Kind::InlinePolicy(_) => _ = holder.inline.remove(instance.text("name").unwrap_or_default()),
-                _ => _ = holder.attached.remove(instance.text("policy_arn").unwrap_or_default()),
+                let skip = Skip::permissions(Some(&arn), reason).late(UnknownValue::Holder);
+                inventory.report.skip(&self.definition(instance), skip);
             }
         }
     }
@@ -276,52 +205,45 @@ impl Context<'_> {
     /// Gives a resource's inline or managed policies to the holders that it names.
     pub(super) fn give_policies(&self, instance: &Instance, inventory: &mut Inventory) {
         let definition = self.definition(instance);
-        for (kind, name) in Self::named_holders(instance) {
-            let Some((_, holder)) = self.find_holder(instance, kind, name, inventory) else {
+        for (kind, name) in named_holders(instance) {
+            let Some((name, holder)) = self.find_holder(instance, kind, name, inventory) else {
                 continue;
             };
             let arn = holder.arn.clone();
             let principal = if kind == HolderKind::Group { None } else { Some(arn.as_str()) };
 
-            let is_known = match (instance.kind, instance.text("policy"), instance.text("policy_arn")) {
-                (Kind::InlinePolicy(_), Some(document), _) => {
-                    // The provider generates a name if there is none. No policy can test it.
-                    let name = instance.text("name").unwrap_or(&instance.address);
+            let mut given = Vec::new();
+            let (is_known, value) = if let Kind::InlinePolicy(_) = instance.kind {
+                // The provider generates a name if there is none. No policy can test it.
+                let name = instance.text("name").unwrap_or(&instance.address);
+                if let Some(document) = instance.text("policy") {
                     let policy = InlinePolicy { definition: definition.clone(), document: document.to_owned() };
                     holder.inline.insert(name.to_owned(), policy);
-                    true
+                    given.push(Held::Inline(name.to_owned()));
                 }
-                (Kind::ExclusiveAttached(_), ..) => {
-                    holder
-                        .attached
-                        .extend(instance.texts("policy_arns").map(|arn| (arn.to_owned(), definition.clone())));
-                    !instance.is_unknown("policy_arns")
-                }
-                (Kind::Attachment(_) | Kind::Attachments, _, Some(arn)) => {
+                (!given.is_empty(), UnknownValue::Policy)
+            } else {
+                for arn in instance.texts("policy_arns").chain(instance.text("policy_arn")) {
                     holder.attached.insert(arn.to_owned(), definition.clone());
-                    true
+                    given.push(Held::Attached(arn.to_owned()));
                 }
-                _ => false,
+                let is_list = instance.kind == Kind::ExclusiveAttached(kind);
+                (
+                    if is_list { !instance.is_unknown("policy_arns") } else { !given.is_empty() },
+                    UnknownValue::Attachment,
+                )
             };
+            inventory.givers.extend(given.into_iter().map(|held| ((name.clone(), held), definition.clone())));
 
             if !is_known {
-                let value = match instance.kind {
-                    Kind::InlinePolicy(_) => UnknownValue::Policy,
-                    _ => UnknownValue::Attachment,
-                };
-                let late = self.state.is_plan.then_some(value);
-                inventory.report.late_permissions_gap(
-                    &definition,
-                    principal,
-                    "the plan does not know its policy",
-                    late,
-                );
-                inventory.report.leave_undetermined(&arn);
+                let skip = Skip::permissions(principal, "the plan does not know its policy");
+                let skip = skip.late_if(self.state.is_plan, value).keeping(self.kept_policies(instance, &arn));
+                inventory.report.skip(&definition, skip);
             }
             if let (Kind::InlinePolicy(_), Some(name)) = (instance.kind, instance.text("name"))
                 && let Some(reason) = self.claim_policy(instance, format!("{arn} {name}"), inventory)
             {
-                inventory.report.permissions_gap(&definition, principal, &reason);
+                inventory.report.skip(&definition, Skip::permissions(principal, reason));
             }
         }
     }
@@ -330,7 +252,7 @@ impl Context<'_> {
     /// may have destroyed them. An export shows whether it has.
     pub(super) fn note_listed_policies(&self, role: &Instance, inventory: &mut Inventory) {
         let arn = role.text("arn").unwrap_or_default();
-        let Some(holder) = holder_name(HolderKind::Role, arn).and_then(|name| inventory.holders.get(&name)) else {
+        let Some(holder) = HolderName::of_arn(arn).and_then(|name| inventory.holders.get(&name)) else {
             return;
         };
 
@@ -352,25 +274,58 @@ impl Context<'_> {
 
     /// Adds users to groups.
     pub(super) fn add_members(&self, instance: &Instance, inventory: &mut Inventory) {
-        let (users, groups) = match instance.kind {
-            Kind::GroupMembers => (names_in(instance, HolderKind::User), vec![instance.text("group")]),
-            _ => (vec![instance.text("user")], names_in(instance, HolderKind::Group)),
-        };
-        for group in groups {
-            let Some((group, _)) = self.find_holder(instance, HolderKind::Group, group, inventory) else {
-                continue;
-            };
-            for user in &users {
-                if let Some((_, user)) = self.find_holder(instance, HolderKind::User, *user, inventory) {
-                    user.groups.insert(group.clone(), self.definition(instance));
-                }
+        let definition = self.definition(instance);
+        for (user, group) in memberships(instance) {
+            // `find_holder` reports the one that is unknown.
+            if let Some((group, _)) = self.find_holder(instance, HolderKind::Group, group, inventory)
+                && let Some((name, user)) = self.find_holder(instance, HolderKind::User, user, inventory)
+            {
+                user.groups.insert(group.clone(), definition.clone());
+                inventory.givers.insert((name, Held::Group(group)), definition.clone());
             }
         }
     }
 }
 
-fn holder_name(kind: HolderKind, arn: &str) -> Option<HolderName> {
-    Some(HolderName::new(kind, account_id_of(arn)?, arn.rsplit('/').next()?))
+/// Returns the skip of a resource that is not loaded, which is harmless only if it has a known policy about other services.
+fn gap_if_about_kms(instance: &Instance, reason: &str) -> Skip {
+    if instance.text("policy").is_none_or(policy_concerns_kms) {
+        Skip::permissions(None, reason)
+    } else {
+        Skip::harmless(Harmless::NotAboutKms)
+    }
+}
+
+/// Returns the policies in a role's `inline_policy` that a plan does not know.
+fn unknown_inline_policies(role: &Instance) -> Vec<Part> {
+    if role.unknown.iter().any(|path| path.starts_with("inline_policy") && path != "inline_policy.policy") {
+        return vec![Part::InlinePolicy(None)];
+    }
+    let blocks = role.items("inline_policy").iter().filter(|block| block["policy"].is_null());
+    blocks.map(|block| Part::InlinePolicy(block["name"].as_str().map(str::to_owned))).collect()
+}
+
+/// Returns the holders that a resource gives a policy, each as its kind and its name if that is known.
+pub(super) fn named_holders(instance: &Instance) -> Vec<(HolderKind, Option<&str>)> {
+    match instance.kind {
+        Kind::InlinePolicy(kind) | Kind::Attachment(kind) => vec![(kind, instance.text(kind.word()))],
+        Kind::ExclusiveInline(kind) | Kind::ExclusiveAttached(kind) => {
+            vec![(kind, instance.text(&format!("{}_name", kind.word())))]
+        }
+        _ => {
+            let kinds = HolderKind::ALL.into_iter();
+            kinds.flat_map(|kind| names_in(instance, kind).into_iter().map(move |name| (kind, name))).collect()
+        }
+    }
+}
+
+/// Returns each user that a resource adds to a group, with that group. A name that a plan does not know is `None`.
+pub(super) fn memberships(instance: &Instance) -> Vec<(Option<&str>, Option<&str>)> {
+    if instance.kind == Kind::GroupMembers {
+        names_in(instance, HolderKind::User).into_iter().map(|user| (user, instance.text("group"))).collect()
+    } else {
+        names_in(instance, HolderKind::Group).into_iter().map(|group| (instance.text("user"), group)).collect()
+    }
 }
 
 /// Returns the names in a list such as `roles`, and `None` for those that a plan does not know.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use crate::deployed::inventory::HolderKind;
+use crate::holders::HolderKind;
 use crate::unread::Rule;
 
 /// What a resource is to Keyrum.
@@ -89,7 +89,8 @@ impl Kind {
             "aws_organizations_account" => Self::Organization(OrganizationPart::Account),
             "aws_organizations_policy_attachment" => Self::Organization(OrganizationPart::Attachment),
             _ if let Some(rule) = Rule::of(name) => Self::Unread(rule),
-            _ => return Self::of_holder(name.strip_prefix("aws_iam_")?),
+            _ if let Some(kind) = name.strip_prefix("aws_iam_").and_then(Self::of_holder) => kind,
+            _ => Self::Unread(Rule::of_new_type(name)?),
         })
     }
 
@@ -100,8 +101,8 @@ impl Kind {
 
     /// Returns the kind of a type such as `role` or `role_policy`.
     fn of_holder(name: &str) -> Option<Self> {
-        let kinds = [HolderKind::Role, HolderKind::User, HolderKind::Group];
-        let (kind, rest) = kinds.into_iter().find_map(|kind| Some((kind, name.strip_prefix(kind.word())?)))?;
+        let (kind, rest) =
+            HolderKind::ALL.into_iter().find_map(|kind| Some((kind, name.strip_prefix(kind.word())?)))?;
         Some(match rest {
             "" => Self::Holder(kind),
             "_policy" => Self::InlinePolicy(kind),
@@ -128,6 +129,8 @@ pub(super) struct Instance {
     pub(super) shares_other_services: bool,
     /// Whether a plan creates the object.
     pub(super) is_new: bool,
+    /// Whether a plan creates or updates the object.
+    pub(super) is_changed: bool,
 }
 
 /// An unknown value of a plan that refers to one attribute of one instance.

@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 
 use keyrum_authz::default_policy;
 use keyrum_control::failover::{GapKind, Note, Origin as PolicyOrigin, UnknownValue};
-use keyrum_state::command::SeededGrant;
-use keyrum_state::{GrantConstraints, GrantTerms, KeyRef};
-use keyrum_types::{GrantOperation, KeySpec, KeyUsage, Origin, RotationDays};
+use keyrum_state::KeyRef;
+use keyrum_types::{KeySpec, KeyUsage, Origin, RotationDays};
 
 use super::context::{Context, only};
-use super::instance::{Instance, Kind, text_map};
+use super::document::MATERIAL;
+use super::instance::{Instance, Kind};
 use super::outlook::generated_id;
-use crate::deployed::inventory::{Inventory, Key, KeyPlace, SummarizedGap, grant_id, grant_principal, parse_key_id};
+use crate::deployed::inventory::{Inventory, Key, KeyPlace, SummarizedGap, missing_key, parse_key_id};
 use crate::description::WantedState;
+use crate::skip::{Harmless, Kept, Part, Skip};
 
 /// The most new keys in a plan whose every unknown reference is a gap of its own. Each such gap concerns all new keys.
 const ITEMIZED_KEYS_MAX: usize = 16;
@@ -34,16 +35,8 @@ impl Context<'_> {
 
         if new_keys.len() <= ITEMIZED_KEYS_MAX {
             let reason = exclusion.map_or("the plan does not know its key", String::as_str);
-            let late = is_late.then(|| unknown_value(instance));
-            inventory.report.late_key_gap(
-                &self.definition(instance),
-                kind,
-                keys,
-                self.region(instance).as_ref(),
-                reason,
-                late,
-            );
-            return;
+            let skip = Skip::gap(kind, reason).of_keys(keys.iter().copied(), self.region(instance).as_ref());
+            return inventory.report.skip(&self.definition(instance), skip.late_if(is_late, unknown_value(instance)));
         }
 
         let (what, value) = match unknown_value(instance) {
@@ -55,7 +48,8 @@ impl Context<'_> {
         let gap = SummarizedGap::UnknownKey { resources: what, is_known_after_apply: is_late };
         if inventory.summarized.insert((self.stack, gap)) {
             let reason = format!("the plan does not know the keys of its {what}");
-            inventory.report.late_key_gap(&self.whole_file(), kind, keys, None, &reason, is_late.then_some(value));
+            let skip = Skip::gap(kind, reason).of_keys(keys.iter().copied(), None);
+            inventory.report.skip(&self.whole_file(), skip.late_if(is_late, value));
         }
     }
 
@@ -92,12 +86,16 @@ impl Context<'_> {
         let definition = self.definition(instance);
         let primary = instance.text("primary_key_arn").and_then(KeyPlace::parse);
         if is_replica && primary.is_none() {
+            self.keep_resource(instance, inventory);
             return self.note_unknown_key(instance, GapKind::Key, inventory);
         }
 
+        let unloaded = |reason: &str| {
+            let keys = primary.as_ref().map(|primary| primary.key.id);
+            Skip::gap(GapKind::Key, reason).of_keys(keys, self.region(instance).as_ref())
+        };
         if let Some(reason) = self.state.excluded_keys.get(&instance.address) {
-            let keys = Vec::from_iter(primary.map(|primary| primary.key.id));
-            return inventory.report.key_gap(&definition, GapKind::Key, &keys, self.region(instance).as_ref(), reason);
+            return inventory.report.skip(&definition, unloaded(reason));
         }
 
         let found = self.key_place(instance, primary.as_ref(), inventory);
@@ -105,42 +103,32 @@ impl Context<'_> {
         let (place, kind) = match found.and_then(|place| Ok((place, spec_and_usage(instance, is_replica)?))) {
             Ok(found) => found,
             Err(property) => {
-                let keys = Vec::from_iter(primary.map(|primary| primary.key.id));
-                let reason = format!("it is not loaded, because its {property} is unknown");
-                inventory.report.leave_undetermined(instance.text("arn").unwrap_or_default());
-                return inventory.report.late_key_gap(
-                    &definition,
-                    GapKind::Key,
-                    &keys,
-                    self.region(instance).as_ref(),
-                    &reason,
-                    is_late.then_some(UnknownValue::Resource),
-                );
+                self.keep_resource(instance, inventory);
+                let skip = unloaded(&format!("it is not loaded, because its {property} is unknown"));
+                return inventory.report.skip(&definition, skip.late_if(is_late, UnknownValue::Resource));
             }
         };
 
         let report = &mut inventory.report;
-        let ids = [place.key.id];
-        let region = Some(&place.region);
-        if instance.text("arn").is_none() && !is_replica {
+        let is_planned = instance.text("arn").is_none();
+        if is_planned && !is_replica {
             report.note(&definition, Note::InventedKeyId { key_id: place.key.id.to_string() });
-            if is_external {
-                let reason = "the plan does not show whether it will have key material";
-                report.late_key_gap(
-                    &definition,
-                    GapKind::KeySettings,
-                    &ids,
-                    region,
-                    reason,
-                    Some(UnknownValue::KeyState),
-                );
-            }
+        }
+        // Each Region needs its own import. Without material, the provider ignores `enabled`.
+        let has_material = *instance.get(MATERIAL) == true || instance.is_unknown(MATERIAL);
+        let lacks_material = is_planned && is_external && is_replica && !has_material;
+        if is_planned && is_external && !lacks_material {
+            let skip = place.gap(GapKind::KeySettings, "the plan does not show whether it will have key material");
+            report.skip(&definition, skip.late(UnknownValue::KeyState));
         }
         for name in ["is_enabled", "enabled", "tags"].into_iter().filter(|name| instance.is_unknown(name)) {
-            let reason = format!("the plan does not know its `{name}`");
-            let value = if name == "tags" { UnknownValue::Tags } else { UnknownValue::KeyState };
-            report.late_key_gap(&definition, GapKind::KeySettings, &ids, region, &reason, Some(value));
-            report.leave_undetermined(place.arn());
+            let (value, part) = if name == "tags" {
+                (UnknownValue::Tags, Part::Tags)
+            } else {
+                (UnknownValue::KeyState, Part::KeyState)
+            };
+            let skip = place.gap(GapKind::KeySettings, format!("the plan does not know its `{name}`"));
+            report.skip(&definition, skip.late(value).keeping([Kept::Part(place.arn(), part)]));
         }
 
         // A new key without `policy` gets the default one, unless a resource of its own may replace that.
@@ -162,7 +150,7 @@ impl Context<'_> {
                 None if is_external => Origin::External,
                 None => Origin::AwsKms,
             },
-            state: key_state(instance, is_external),
+            state: if lacks_material { WantedState::PendingImport } else { key_state(instance, is_external) },
             description: instance.text("description").unwrap_or_default().to_owned(),
             policy: instance.text("policy").map(str::to_owned).or(default),
             tags: instance.tags(),
@@ -173,8 +161,21 @@ impl Context<'_> {
         inventory.add_key(place, key);
     }
 
+    /// Keeps an update from removing a key or alias that is not loaded, and that the caller reports as a gap.
+    fn keep_resource(&self, instance: &Instance, inventory: &mut Inventory) {
+        let kept = instance.text("arn").map(|arn| Kept::Resource(arn.to_owned()));
+        inventory.report.skip(&self.definition(instance), Skip::harmless(Harmless::CoveredElsewhere).keeping(kept));
+    }
+
     /// Returns the key that a resource names by the ID or ARN in `text`. If that is not a loaded key, adds a gap instead.
-    fn find_key(&self, instance: &Instance, text: Option<&str>, inventory: &mut Inventory) -> Option<KeyPlace> {
+    /// The resource sets the key's `part`.
+    pub(super) fn find_key(
+        &self,
+        instance: &Instance,
+        text: Option<&str>,
+        part: Option<&Part>,
+        inventory: &mut Inventory,
+    ) -> Option<KeyPlace> {
         let in_arn = text.and_then(KeyPlace::parse);
         let Some(id) = in_arn.as_ref().map(|place| place.key.id).or_else(|| parse_key_id(text?)) else {
             self.note_unknown_key(instance, GapKind::KeySettings, inventory);
@@ -191,28 +192,24 @@ impl Context<'_> {
         let definition = self.definition(instance);
         if places.is_empty() && self.outlook.new_keys.contains(&id) && self.outlook.has_unknown_replica {
             let reason = "the plan does not know whether its key has a replica in its Region";
-            inventory.report.late_key_gap(
-                &definition,
-                GapKind::Key,
-                &[id],
-                region.as_ref(),
-                reason,
-                Some(UnknownValue::Resource),
-            );
+            let skip = Skip::gap(GapKind::Key, reason).of_keys([id], region.as_ref());
+            inventory.report.skip(&definition, skip.late(UnknownValue::Resource));
         } else if places.is_empty() {
-            inventory.note_missing_key(&definition, id, region.as_ref());
+            inventory.report.skip(&definition, missing_key(id, region.as_ref()));
         } else if places.len() > 1 {
             let reason =
                 "its Region is unknown; load the raw state from `terraform state pull`, which names its provider";
-            inventory.report.key_gap(&definition, GapKind::KeySettings, &[id], None, reason);
-            places.iter().for_each(|place| inventory.report.leave_undetermined(place.arn()));
+            let kept = places.iter().filter_map(|place| Some(Kept::Part(place.arn(), part?.clone())));
+            inventory
+                .report
+                .skip(&definition, Skip::gap(GapKind::KeySettings, reason).of_keys([id], None).keeping(kept));
         }
         only(places)
     }
 
     /// Applies an `aws_kms_key_policy`. It replaces the key's own `policy`, which is stale until the next refresh.
     pub(super) fn set_key_policy(&self, instance: &Instance, inventory: &mut Inventory) {
-        let Some(place) = self.find_key(instance, instance.text("key_id"), inventory) else {
+        let Some(place) = self.find_key(instance, instance.text("key_id"), Some(&Part::KeyPolicy), inventory) else {
             return;
         };
         if let Some(key) = inventory.keys.get_mut(&place) {
@@ -222,8 +219,7 @@ impl Context<'_> {
             inventory.report.late_policies.insert(place.arn());
         }
         if let Some(reason) = self.claim_policy(instance, place.arn(), inventory) {
-            let definition = self.definition(instance);
-            inventory.report.key_gap(&definition, GapKind::KeySettings, &[place.key.id], Some(&place.region), &reason);
+            inventory.report.skip(&self.definition(instance), place.gap(GapKind::KeySettings, reason));
         }
 
         let origin = PolicyOrigin { arn: place.arn(), policy: None, address: instance.address.clone() };
@@ -231,7 +227,7 @@ impl Context<'_> {
     }
 
     /// Returns the loaded keys that a plan's `previous` grant or key policy may have named.
-    fn previous_keys(&self, previous: &Instance, inventory: &Inventory) -> Vec<KeyPlace> {
+    pub(super) fn previous_keys(&self, previous: &Instance, inventory: &Inventory) -> Vec<KeyPlace> {
         let Some(id) = previous.text("key_id").and_then(|text| parse_key_id(text.rsplit('/').next()?)) else {
             return Vec::new();
         };
@@ -240,104 +236,26 @@ impl Context<'_> {
         members.filter(|place| region.as_ref().is_none_or(|region| *region == place.region)).cloned().collect()
     }
 
-    /// Makes the policy of a key unknown, because the plan removes the `aws_kms_key_policy` that has set it.
-    pub(super) fn retract_key_policy(&self, previous: &Instance, inventory: &mut Inventory) {
-        for place in self.previous_keys(previous, inventory) {
-            inventory.report.late_policies.insert(place.arn());
-            inventory.keys.entry(place).and_modify(|key| key.policy = None);
-        }
-    }
-
-    /// Adds a gap if the plan deletes a key, alias or grant that another file, such as an export, still has.
-    pub(super) fn note_deletion(&self, previous: &Instance, inventory: &mut Inventory) {
-        if self.outlook.keeps(previous) {
-            return;
-        }
-
-        let arn = previous.text("arn").unwrap_or_default();
-        let places = match previous.kind {
-            Kind::Alias => Vec::from_iter(inventory.alias_targets.get(arn).cloned()),
-            Kind::Grant => {
-                let id = grant_id(previous.text("grant_id"), &previous.address);
-                let mut places = self.previous_keys(previous, inventory);
-                places.retain(|place| inventory.keys[place].grants.contains_key(&id));
-                places
-            }
-            _ => Vec::from_iter(KeyPlace::parse(arn).filter(|place| inventory.keys.contains_key(place))),
-        };
-        for place in places {
-            let definition = self.definition(previous);
-            let reason = "the plan deletes it, but another file still has it; check the plan without that file";
-            inventory.report.key_gap(&definition, GapKind::KeySettings, &[place.key.id], Some(&place.region), reason);
-        }
-    }
-
     pub(super) fn add_alias(&self, instance: &Instance, inventory: &mut Inventory) {
         // While a plan changes the target, `target_key_arn` can still be the old one.
         let target = instance.text("target_key_id").or(instance.text("target_key_arn").filter(|_| !self.state.is_plan));
-        let Some(place) = self.find_key(instance, target, inventory) else {
-            return inventory.report.leave_undetermined(instance.text("arn").unwrap_or_default());
+        let Some(place) = self.find_key(instance, target, None, inventory) else {
+            return self.keep_resource(instance, inventory);
         };
 
         let definition = self.definition(instance);
         match instance.text("name") {
             Some(name) => inventory.add_alias(&definition, name, &place),
             None => {
-                let reason = "the plan does not know its name";
-                inventory.report.late_key_gap(
-                    &definition,
-                    GapKind::KeySettings,
-                    &[place.key.id],
-                    Some(&place.region),
-                    reason,
-                    self.state.is_plan.then_some(UnknownValue::Alias(None)),
-                );
+                let skip = place.gap(GapKind::KeySettings, "the plan does not know its name");
+                inventory.report.skip(&definition, skip.late_if(self.state.is_plan, UnknownValue::Alias(None)));
             }
-        }
-    }
-
-    pub(super) fn add_grant(&self, instance: &Instance, inventory: &mut Inventory) {
-        let Some(place) = self.find_key(instance, instance.text("key_id"), inventory) else {
-            return;
-        };
-        let is_known = !instance.is_unknown("operations") && !instance.is_unknown("constraints");
-        let Some(grantee) = instance.text("grantee_principal").filter(|_| is_known) else {
-            let reason = "the plan does not know its grantee, operations or constraints";
-            let definition = self.definition(instance);
-            return inventory.report.late_key_gap(
-                &definition,
-                GapKind::KeySettings,
-                &[place.key.id],
-                Some(&place.region),
-                reason,
-                self.state.is_plan.then(|| unknown_value(instance)),
-            );
-        };
-
-        let context = |name: &str| {
-            let blocks = instance.items("constraints").iter();
-            blocks.map(|block| text_map(&block[name])).find(|pairs| !pairs.is_empty())
-        };
-        let terms = GrantTerms {
-            name: instance.text("name").map(str::to_owned),
-            grantee: grant_principal(grantee),
-            retiring: instance.text("retiring_principal").map(grant_principal),
-            operations: instance.texts("operations").filter_map(GrantOperation::from_name).collect(),
-            constraints: GrantConstraints {
-                context_equals: context("encryption_context_equals"),
-                context_subset: context("encryption_context_subset"),
-                source_arn: None,
-            },
-        };
-        let id = grant_id(instance.text("grant_id"), &format!("{}.{}", self.target.name, instance.address));
-        if let Some(key) = inventory.keys.get_mut(&place) {
-            key.grants.insert(id, SeededGrant { id, issuer: place.key.account, terms });
         }
     }
 }
 
 /// Returns what a key lacks while it is unknown whether a resource belongs to it.
-fn unknown_value(instance: &Instance) -> UnknownValue {
+pub(super) fn unknown_value(instance: &Instance) -> UnknownValue {
     match instance.kind {
         Kind::Alias => UnknownValue::Alias(instance.text("name").map(str::to_owned)),
         Kind::Grant => {

@@ -1,8 +1,8 @@
 //! Reads an organization and its control policies from the resources of AWS Organizations, which may be in any of the
 //! states.
 //!
-//! A policy that can stop the use of a key is either loaded or a gap. The exception is one that no resource attaches,
-//! which has no effect. If the organization's tree is incomplete or ambiguous, nothing is loaded.
+//! A policy that can stop the use of a key is either loaded or a gap. The exception is one that no resource attaches
+//! although the files have attachments, which has no effect. If the organization's tree is ambiguous, nothing is loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +15,8 @@ use super::instance::{Instance, Kind, OrganizationPart};
 use super::{Reading, values_of};
 use crate::defaults::OrganizationUse;
 use crate::deployed::report::{Definition, Report};
+use crate::error::SeedFileError;
+use crate::skip::{Harmless, Kept, Skip};
 use crate::unread::{Rule, control_kind};
 
 /// The services whose requests Keyrum authorizes.
@@ -46,10 +48,9 @@ struct Resources<'a> {
 /// An organization, and what became of the policies that it lacks.
 struct Loaded<'r> {
     organization: Organization,
-    /// The policies that could not be loaded, each with the reason.
-    left_out: Vec<(&'r Resource<'r>, String)>,
-    /// The resources that have no effect, each with a warning.
-    ignored: Vec<(&'r Resource<'r>, String)>,
+    skips: Vec<(&'r Resource<'r>, Skip)>,
+    /// The policies that have no effect, because no resource attaches them.
+    unattached: Vec<&'r Resource<'r>>,
 }
 
 /// Returns the organization, if it is `wanted` and can be loaded, and reports the policies that stay gaps.
@@ -57,7 +58,7 @@ pub(in crate::deployed) fn load<'a>(
     readings: impl Iterator<Item = &'a Reading<'a>>,
     wanted: OrganizationUse<'_>,
     report: &mut Report,
-) -> Option<Organization> {
+) -> Result<Option<Organization>, SeedFileError> {
     let mut resources = Resources { parts: Vec::new(), policies: Vec::new() };
     for Reading(context) in readings {
         let resource = |instance: &'a Instance| Resource { definition: context.definition(instance), instance };
@@ -67,27 +68,32 @@ pub(in crate::deployed) fn load<'a>(
     }
 
     let is_wanted = matches!(wanted, OrganizationUse::Load { .. });
+    if is_wanted && let Some((unit, problem)) = resources.unit_with_two_parents() {
+        return Err(SeedFileError::invalid(&report.position(&unit.definition), problem));
+    }
+    resources.report_missing_policies(report);
+
     let reason = match is_wanted.then(|| resources.read(wanted)) {
-        Some(Ok(Some(Loaded { organization, left_out, ignored }))) => {
-            for (resource, warning) in ignored {
-                report.warn(&resource.definition, &warning);
+        Some(Ok(Some(Loaded { organization, skips, unattached }))) => {
+            for policy in unattached {
+                let warning = "it is ignored, because no state attaches it";
+                report.skip_with_warning(&policy.definition, Skip::harmless(Harmless::NoEffectInAws), warning);
             }
-            for (policy, reason) in left_out {
-                policy.report_gap(&format!("it is not loaded, because {reason}"), report);
-            }
-            return Some(organization);
+            skips.into_iter().for_each(|(policy, skip)| report.skip(&policy.definition, skip));
+            return Ok(Some(organization));
         }
         Some(Ok(None)) => "it is not loaded, because no state has the aws_organizations_organization",
         Some(Err((resource, reason))) => {
-            report.warn(&resource.definition, &format!("the organization is not loaded, because {reason}"));
+            let warning = format!("the organization is not loaded, because {reason}");
+            report.skip_with_warning(&resource.definition, Skip::harmless(Harmless::CoveredElsewhere), &warning);
             "it is not loaded, because its organization is not"
         }
         None => "it is not loaded, because of --load-organization=false or the identity file's organization",
     };
 
-    resources.policies.iter().for_each(|policy| policy.report_gap(reason, report));
-    resources.parts.iter().for_each(|part| report.note_skipped(part.definition.stack, 1));
-    None
+    resources.policies.iter().for_each(|policy| report.skip(&policy.definition, policy.skip(reason)));
+    resources.parts.iter().for_each(|part| report.skip(&part.definition, Skip::harmless(Harmless::OtherService)));
+    Ok(None)
 }
 
 impl Resource<'_> {
@@ -107,11 +113,6 @@ impl Resource<'_> {
         self.instance.text(name).ok_or_else(|| (self, UNKNOWN_ID.to_owned()))
     }
 
-    /// Returns whether this policy is a gap unless it is loaded.
-    fn is_gap(&self) -> bool {
-        Rule::OrganizationPolicy.effect(|name| values_of(self.instance, name)).is_some()
-    }
-
     fn is_accepted(&self, wanted: OrganizationUse<'_>) -> bool {
         let names_this = |selector: &String| matches_wildcards(selector, &self.definition.address);
         matches!(wanted, OrganizationUse::Load { accepted } if accepted.iter().any(names_this))
@@ -125,9 +126,11 @@ impl Resource<'_> {
             && parsed.is_some_and(|policy| policy.gives_full_access())
     }
 
-    fn report_gap(&self, reason: &str, report: &mut Report) {
-        if self.is_gap() {
-            report.permissions_gap(&self.definition, None, reason);
+    /// Returns the skip of this policy, which is a gap if it can stop the use of a key.
+    fn skip(&self, reason: &str) -> Skip {
+        match Rule::OrganizationPolicy.effect(|name| values_of(self.instance, name)) {
+            Some(_) => Skip::permissions(None, reason),
+            None => Skip::harmless(Harmless::NotAboutKms),
         }
     }
 
@@ -163,28 +166,40 @@ impl Resources<'_> {
             return Err((other, "the states have several organizations".to_owned()));
         }
 
-        let mut loaded = Loaded { organization: self.tree(main)?, left_out: Vec::new(), ignored: Vec::new() };
-        let targets = self.targets(&mut loaded.ignored)?;
+        let mut loaded = Loaded { organization: self.tree(main)?, skips: Vec::new(), unattached: Vec::new() };
+        let targets = self.targets()?;
         for resource in &self.policies {
             let Some(kind) = control_kind(resource.instance.text("type")) else {
+                loaded.skips.push((resource, Skip::harmless(Harmless::NotAboutKms)));
                 continue;
             };
-            let policy = if resource.is_accepted(wanted) {
-                Err("--accept-gap names it".to_owned())
-            } else if !is_enabled(main.instance, kind) {
-                Err(format!("{} does not show {} as enabled", main.definition.address, kind.type_name()))
-            } else {
-                resource.policy(kind, &loaded.organization.id)
-            };
+            let own_targets = resource.id().and_then(|id| targets.get(id));
+            let left_out = |reason: &str| resource.skip(&format!("it is not loaded, because {reason}"));
 
-            match (policy, resource.id().and_then(|id| targets.get(id))) {
-                (Ok(None), _) => {}
-                (Err(reason), _) => loaded.left_out.push((resource, reason)),
-                (Ok(Some(_)), None) => {
-                    loaded.ignored.push((resource, "it is ignored, because no state attaches it".to_owned()))
+            let skip = match (resource.policy(kind, &loaded.organization.id), own_targets) {
+                _ if resource.is_accepted(wanted) => left_out("--accept-gap names it"),
+                _ if !is_enabled(main.instance, kind) => {
+                    left_out(&format!("{} does not show {} as enabled", main.definition.address, kind.type_name()))
                 }
-                (Ok(Some(policy)), Some(targets)) => loaded.organization.add_policy(policy, targets.iter().cloned()),
-            }
+                (Ok(None), _) => Skip::harmless(Harmless::NotAboutKms),
+                (Err(reason), _) => {
+                    let kept =
+                        resource.id().zip(own_targets).map(|(id, to)| Kept::ControlPolicy(id.into(), to.clone()));
+                    left_out(&reason).keeping(kept)
+                }
+                (Ok(Some(_)), None) if targets.is_empty() => {
+                    left_out("no state has any aws_organizations_policy_attachment; load the state that attaches it")
+                }
+                (Ok(Some(_)), None) => {
+                    loaded.unattached.push(resource);
+                    continue;
+                }
+                (Ok(Some(policy)), Some(targets)) => {
+                    loaded.organization.add_policy(policy, targets.iter().cloned());
+                    continue;
+                }
+            };
+            loaded.skips.push((resource, skip));
         }
 
         // A state cannot show that AWS's own attachment was removed, but an allow-list has no effect otherwise.
@@ -221,7 +236,10 @@ impl Resources<'_> {
 
         let organizations = self.of(OrganizationPart::Organization);
         let listed = organizations.flat_map(|it| it.instance.items("accounts")).filter_map(|it| it["id"].as_str());
-        let accounts = listed.chain(parents.keys().copied()).filter_map(|id| id.parse::<AccountId>().ok());
+        // A policy can be attached only to a member.
+        let targets = self.of(OrganizationPart::Attachment).filter_map(|it| it.instance.text("target_id"));
+        let accounts =
+            listed.chain(parents.keys().copied()).chain(targets).filter_map(|id| id.parse::<AccountId>().ok());
         let members = accounts.chain([management_account]).map(|it| (it, units_above(&it.to_string(), root, &parents)));
         Ok(Organization {
             id: id.to_owned(),
@@ -234,21 +252,48 @@ impl Resources<'_> {
         })
     }
 
-    /// Returns the targets of each policy, by its ID. An attachment of a policy that no state has is `ignored`.
-    fn targets<'r>(
-        &'r self,
-        ignored: &mut Vec<(&'r Resource<'r>, String)>,
-    ) -> Result<BTreeMap<&'r str, Vec<String>>, Obstacle<'r>> {
-        let known = BTreeSet::from_iter(self.policies.iter().filter_map(Resource::id).chain(FULL_ACCESS_IDS));
+    /// Returns the targets of each policy, by its ID.
+    fn targets(&self) -> Result<BTreeMap<&str, Vec<String>>, Obstacle<'_>> {
         let mut targets = BTreeMap::<_, Vec<_>>::new();
         for attachment in self.of(OrganizationPart::Attachment) {
             let policy = attachment.require("policy_id")?;
             targets.entry(policy).or_default().push(attachment.require("target_id")?.to_owned());
-            if !known.contains(policy) {
-                ignored.push((attachment, format!("it is ignored, because no state has the policy {policy}")));
-            }
         }
         Ok(targets)
+    }
+
+    /// Adds a gap for each attachment of a policy that no state has, whose type and text may be any.
+    fn report_missing_policies(&self, report: &mut Report) {
+        let known = BTreeSet::from_iter(self.policies.iter().filter_map(Resource::id).chain(FULL_ACCESS_IDS));
+        let has_new_policy = self.policies.iter().any(|policy| policy.id().is_none());
+        let targets = self.targets().unwrap_or_default();
+        for attachment in self.of(OrganizationPart::Attachment) {
+            report.possible_gap(&attachment.definition);
+            let skip = match attachment.instance.text("policy_id") {
+                Some(id) if known.contains(id) => continue,
+                Some(id) => {
+                    let kept = targets.get(id).map(|targets| Kept::ControlPolicy(id.to_owned(), targets.clone()));
+                    Skip::permissions(None, format!("no state has the policy {id}; load the state that defines it"))
+                        .keeping(kept)
+                }
+                None if has_new_policy => Skip::harmless(Harmless::CoveredElsewhere),
+                None => Skip::permissions(None, "the plan does not know its policy"),
+            };
+            report.skip(&attachment.definition, skip);
+        }
+    }
+
+    /// Returns a unit to which two resources give different parents. AWS cannot move a unit, so one of them is wrong.
+    fn unit_with_two_parents(&self) -> Option<Obstacle<'_>> {
+        let mut parents = BTreeMap::new();
+        self.of(OrganizationPart::Unit).find_map(|unit| {
+            let (id, parent) = unit.id().zip(unit.instance.text("parent_id"))?;
+            let other = parents.insert(id, parent).filter(|other| *other != parent)?;
+            let problem = format!(
+                "the organizational unit {id} has two parents, {other} and {parent}; load only the current state"
+            );
+            Some((unit, problem))
+        })
     }
 }
 

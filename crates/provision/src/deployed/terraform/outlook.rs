@@ -1,7 +1,5 @@
 //! Collects, in one pass, the facts about a whole plan that the reading of its single resources needs.
 
-use std::collections::BTreeSet;
-
 use keyrum_types::KeyId;
 
 use super::document::State;
@@ -9,21 +7,19 @@ use super::instance::{Instance, Kind};
 use crate::deployed::inventory::KeyPlace;
 use crate::target::Target;
 
-/// What a plan creates and keeps.
+/// What a plan creates.
 #[derive(Default)]
-pub(super) struct Outlook<'a> {
+pub(super) struct Outlook {
     /// The IDs of the keys that the plan creates, and of those that get a new replica. Empty without the former.
     pub(super) new_keys: Vec<KeyId>,
     /// Whether an `aws_kms_key_policy` is for a key that the plan does not know.
     pub(super) sets_unknown_key_policy: bool,
     /// Whether the plan does not know the primary key of a replica.
     pub(super) has_unknown_replica: bool,
-    /// The [`identity`] of each object that exists after the plan.
-    kept: BTreeSet<&'a str>,
 }
 
-impl<'a> Outlook<'a> {
-    pub(super) fn of(plan: &'a State, target: &Target) -> Self {
+impl Outlook {
+    pub(super) fn of(plan: &State, target: &Target) -> Self {
         let new = || plan.instances.iter().filter(|instance| instance.is_new);
         let keys = new().filter(|instance| matches!(instance.kind, Kind::Key { is_replica: false, .. }));
         let mut new_keys = Vec::from_iter(keys.map(|key| generated_id(key, target)));
@@ -39,13 +35,7 @@ impl<'a> Outlook<'a> {
             new_keys,
             sets_unknown_key_policy: plan.instances.iter().any(is_for_unknown_key),
             has_unknown_replica: new().any(|instance| instance.is_unknown("primary_key_arn")),
-            kept: plan.instances.iter().filter(|instance| instance.kind != Kind::Data).filter_map(identity).collect(),
         }
-    }
-
-    /// Returns whether a key, alias or grant still exists after the plan.
-    pub(super) fn keeps(&self, previous: &Instance) -> bool {
-        identity(previous).is_some_and(|identity| self.kept.contains(identity))
     }
 }
 
@@ -53,9 +43,4 @@ impl<'a> Outlook<'a> {
 pub(super) fn generated_id(key: &Instance, target: &Target) -> KeyId {
     let bytes = target.hash(&key.address).to_be_bytes();
     if *key.get("multi_region") == true { KeyId::multi_region(bytes) } else { KeyId::single_region(bytes) }
-}
-
-/// Returns an object's ARN, or a grant's ID.
-fn identity(instance: &Instance) -> Option<&str> {
-    instance.text("arn").or(instance.text("grant_id"))
 }

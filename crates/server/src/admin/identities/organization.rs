@@ -92,6 +92,7 @@ impl OrganizationForm {
             restricted_targets: BTreeSet::new(),
         };
         organization.members.entry(management_account).or_insert(Some(Vec::new()));
+        check_parents(&organization)?;
         for account in accounts {
             organization.check_membership(account.account, account.organization.as_deref())?;
         }
@@ -163,6 +164,22 @@ impl ControlPolicyForm {
     }
 }
 
+/// Fails if the members' paths give a unit two parents. The policies of one of them would miss some of its accounts.
+fn check_parents(organization: &Organization) -> Result<(), String> {
+    let mut parents = BTreeMap::new();
+    for units in organization.members.values().flatten() {
+        for (unit, parent) in units.iter().zip([&organization.root].into_iter().chain(units)) {
+            if let Some(other) = parents.insert(unit, parent).filter(|other| *other != parent) {
+                return Err(format!(
+                    "the organizational unit {unit} has two parents, {other} and {parent}; list all units of each \
+                     member, from the root down"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 fn parse_account(id: &str) -> Result<AccountId, String> {
     id.parse().map_err(|_| format!("{id:?} is not a valid account id: expected 12 digits"))
 }
@@ -210,6 +227,15 @@ mod tests {
         ] {
             let result = read(declared, members.clone(), json!([]));
             assert!(result.ends_with(expected), "{declared:?}: {result}");
+        }
+    }
+
+    /// Catches a member that escapes the policies of a unit, because its path omits that unit.
+    #[test]
+    fn a_unit_has_one_parent() {
+        for units in [json!(["ou-b"]), json!(["ou-b", "ou-a"]), json!(["ou-a", "ou-b", "ou-a"])] {
+            let result = read(None, json!({ ACCOUNT: units, "444455556666": ["ou-a", "ou-b"] }), json!([]));
+            assert!(result.contains("has two parents"), "{result}");
         }
     }
 

@@ -1,0 +1,115 @@
+//! Restarts with files that no longer show a part of the deployment.
+
+use keyrum_tests::Dev;
+use serde_json::{Value, json};
+
+use crate::api::seed::stop;
+use crate::api::stack_updates::{kms, run, start_with};
+
+const ROLE: &str = "arn:aws:iam::111122223333:role/app";
+
+/// The flags of a restart that applies the edits, and of one that applies everything.
+const RESTARTS: [&[&str]; 2] = [&[], &["--update-stacks"]];
+
+fn policy(effect: &str, action: &str) -> String {
+    json!({ "Statement": { "Effect": effect, "Action": action, "Resource": "*" } }).to_string()
+}
+
+/// Returns a plan that leaves resources as they are. It does not know the attributes whose value is `"?"`.
+fn plan(resources: &[(&str, &str, Value)]) -> String {
+    let changes = resources.iter().map(|(kind, name, values)| {
+        let members = values.as_object().unwrap().clone().into_iter();
+        let (unknown, after): (Vec<_>, Vec<_>) = members.partition(|(_, value)| value == "?");
+        let marks = Value::from_iter(unknown.into_iter().map(|(name, _)| (name, true)));
+        let change = json!({ "actions": ["no-op"], "after": Value::from_iter(after), "after_unknown": marks });
+        json!({ "address": format!("{kind}.{name}"), "mode": "managed", "type": kind, "change": change })
+    });
+    json!({ "format_version": "1.2", "resource_changes": Value::from_iter(changes) }).to_string()
+}
+
+/// Catches an update that skips a role because of one unknown policy, that removes that policy, or that forgets that the
+/// file has set it.
+#[tokio::test]
+async fn an_unknown_policy_stays_while_the_others_are_updated() {
+    let role = ("aws_iam_role", "app", json!({ "arn": ROLE }));
+    let inline =
+        |name, text: &str| ("aws_iam_role_policy", name, json!({ "role": "app", "name": name, "policy": text }));
+    let (revoked, guard) = (inline("revoked", &policy("Allow", "kms:*")), inline("guard", &policy("Deny", "kms:Sign")));
+
+    for flags in RESTARTS {
+        let dir = tempfile::tempdir().unwrap();
+        for (resources, expected) in [
+            (vec![role.clone(), revoked.clone(), guard.clone()], [true, true]),
+            (vec![role.clone(), inline("guard", "?")], [false, true]),
+            (vec![role.clone()], [false, false]),
+        ] {
+            let dev = start_with(dir.path(), &plan(&resources), flags).await;
+            let (_, shown) = run(&dev, "identity show app");
+            assert_eq!(["revoked", "guard"].map(|name| shown.contains(name)), expected, "{flags:?}: {shown}");
+            stop(dev).await;
+        }
+    }
+}
+
+async fn key_state(dev: &Dev) -> Value {
+    let id = kms(dev, "ListKeys", json!({})).await["Keys"][0]["KeyId"].take();
+    kms(dev, "DescribeKey", json!({ "KeyId": id })).await["KeyMetadata"]["KeyState"].take()
+}
+
+/// Catches an update that takes a nested stack for deleted because its template has become a URL, or that keeps it once
+/// it is deleted.
+#[tokio::test]
+async fn an_unreadable_nested_stack_stays() {
+    let parent = |url: &str| {
+        format!("Resources: {{Keys: {{Type: AWS::CloudFormation::Stack, Properties: {{TemplateURL: '{url}'}}}}}}")
+    };
+    for flags in RESTARTS {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("keys.yaml"), "Resources: {Key: {Type: AWS::KMS::Key}}").unwrap();
+        for (template, expected) in [
+            (parent("keys.yaml"), "Enabled"),
+            (parent("https://example.com/keys.yaml"), "Enabled"),
+            ("Resources: {}".to_owned(), "Disabled"),
+        ] {
+            let dev = start_with(dir.path(), &template, flags).await;
+            assert_eq!(key_state(&dev).await, expected, "{flags:?}: {template}");
+            stop(dev).await;
+        }
+    }
+}
+
+/// Catches a control policy that goes because a plan does not know its text, and a gap that goes although the cluster
+/// still lacks its policy.
+#[tokio::test]
+async fn an_unknown_control_policy_stays_and_so_does_its_gap() {
+    let arn = |resource: &str| format!("arn:aws:organizations::999988887777:{resource}");
+    let main =
+        json!({ "arn": arn("organization/o-a"), "master_account_id": "999988887777", "roots": [{ "id": "r-a" }] });
+    let file = |content: &str| {
+        let guard = json!({ "arn": arn("policy/o-a/service_control_policy/p-guard"), "content": content });
+        plan(&[
+            ("aws_organizations_organization", "main", main.clone()),
+            ("aws_organizations_policy", "guard", guard),
+            ("aws_organizations_policy_attachment", "guard", json!({ "policy_id": "p-guard", "target_id": "r-a" })),
+        ])
+    };
+
+    let dir = tempfile::tempdir().unwrap();
+    let deny = policy("Deny", "kms:*");
+    for (content, flags, is_loaded, is_gap) in [
+        ("?", &[][..], false, true),
+        (&deny, &["--update-stacks=false"], false, true),
+        (&deny, &[], true, false),
+        ("?", &[], true, true),
+        ("?", &["--update-stacks"], true, true),
+    ] {
+        let dev = start_with(dir.path(), &file(content), &[&["--regions=us-east-1,eu-west-1"], flags].concat()).await;
+        let (_, shown) = run(&dev, "identity show o-a");
+        assert_eq!(shown.contains("aws_organizations_policy.guard"), is_loaded, "{content} {flags:?}: {shown}");
+
+        kms(&dev, "CreateKey", json!({})).await;
+        let (_, report) = run(&dev, "failover check --json");
+        assert_eq!(report.contains("its content is not known yet"), is_gap, "{content} {flags:?}: {report}");
+        stop(dev).await;
+    }
+}
