@@ -305,7 +305,7 @@ def test_an_outage_of_all_services_applies_in_a_rerun(pytester: pytest.Pytester)
     result.stdout.fnmatch_lines(["keyrum explore: 1 without KMS calls"])
 
 
-SECRET_IN_ONE_REGION = """
+BUCKET_IN_ONE_REGION = """
 import boto3, botocore.config, botocore.exceptions
 
 def test_it(keyrum_cluster):
@@ -327,7 +327,7 @@ def test_the_explorers_outage_fails_forwarded_services(
     pytester: pytest.Pytester, all_services: str, failed: int
 ) -> None:
     """Catches a failover that passes although it needs another service in the lost Region."""
-    pytester.makepyfile(SECRET_IN_ONE_REGION)
+    pytester.makepyfile(BUCKET_IN_ONE_REGION)
     with socket.socket() as upstream:
         upstream.bind(("127.0.0.1", 0))
         flags = f"keyrum_flags=--forward http://127.0.0.1:{upstream.getsockname()[1]}"

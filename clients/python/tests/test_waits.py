@@ -153,7 +153,7 @@ def test_seed_files_resets_and_restores_do_not_wait(tmp_path: Path) -> None:
 
 
 def test_a_command_must_wait_and_an_init_script_need_not(tmp_path: Path) -> None:
-    """Catches keys of an init script that are not ready for the application, and a command that fails without advice."""
+    """Catches keys of an init script that are not ready for the application, and a failure without advice."""
     script = tmp_path / "keys.sh"
     script.write_text(f"{sys.executable} - <<'END'{INIT_SCRIPT}END\n")
     dev = [keyrum.find_program(), "dev", "--nodes=1", *ENDLESS_WAITS, f"--init={tmp_path}"]
