@@ -123,7 +123,7 @@ fn messages_match_aws() {
         (
             "DescribeKey",
             json!({"KeyId": KEY, "GrantTokens": ["a", "b", "c", "d", "e", "f", "g", "h", "i", "\u{e9}", null]}),
-            "ValidationException: 2 validation errors detected: Value '[a, b, c, d, e, f, g, h, i, ?, null]' at 'grantTokens' failed to satisfy constraint: Member must have length less than or equal to 10; Value '[a, b, c, d, e, f, g, h, i, ?, null]' at 'grantTokens' failed to satisfy constraint: Member must satisfy constraint: [Member must have length less than or equal to 8192, Member must have length greater than or equal to 1, Member must not be null]",
+            "ValidationException: 2 validation errors detected: Value '[a, b, c, d, e, f, g, h, i, é, null]' at 'grantTokens' failed to satisfy constraint: Member must have length less than or equal to 10; Value '[a, b, c, d, e, f, g, h, i, é, null]' at 'grantTokens' failed to satisfy constraint: Member must satisfy constraint: [Member must have length less than or equal to 8192, Member must have length greater than or equal to 1, Member must not be null]",
         ),
         (
             "CreateGrant",
@@ -244,8 +244,8 @@ fn violations(shape_name: &str, path: &str) -> Vec<(Json, String)> {
             }
             if let Some(pattern) = shape["pattern"].as_str() {
                 let constraint = format!("Member must satisfy regular expression pattern: {pattern}");
-                // No pattern matches this character, which errors show as `?`.
-                cases.push((json!("\u{4e2d}"), expected("?", &constraint)));
+                // No pattern matches this character.
+                cases.push((json!("\u{4e2d}"), expected("\u{4e2d}", &constraint)));
             }
         }
         "list" => {
