@@ -46,7 +46,7 @@ def test_every_tool_gives_the_same_verdict(pytester: pytest.Pytester, *, has_org
     question = ["--role=app", "--fault=outage", "--must-fail-over"]
     for command in [
         [sys.executable, "-m", "pytest"],
-        [find_program(), "lab", "explore", *question, "--", sys.executable, test],
+        [find_program(), "lab", "explore", *question, "--", sys.executable, str(test)],
         [find_program(), "failover", "check", "--lose=us-east-1"],
     ]:
         result = subprocess.run(command, capture_output=True, text=True, check=False)
