@@ -279,8 +279,7 @@ impl Derivation<'_> {
     /// Remembers a condition's patterns, and records a doubt if some value could be decided differently from all that
     /// the probes have. That is so with ranges, `?` and partly overlapping patterns, such as `a*` and `*z`.
     fn record_patterns_and_doubt(&mut self, side: &Side<'_>, condition: &Condition, field: &Field) {
-        let is_known = |side: &Side<'_>| side.knows(&condition.key, Route::Direct);
-        if is_presence_flag(condition) || (is_known(self.lost) && self.survivors.iter().all(is_known)) {
+        if is_presence_flag(condition) || self.is_known_everywhere(&condition.key) {
             return;
         }
 
@@ -341,13 +340,40 @@ impl Derivation<'_> {
         }
     }
 
+    fn combination_count(&self) -> usize {
+        self.choices.values().map(BTreeSet::len).fold(1, usize::saturating_mul)
+    }
+
+    /// Returns whether the client context determines a lowercase condition key in every Region.
+    fn is_known_everywhere(&self, key: &str) -> bool {
+        self.survivors.iter().chain([self.lost]).all(|side| side.knows(key, Route::Direct))
+    }
+
+    /// Stops varying the locations that the client context determines, and that only control policies test. Their other
+    /// values only reveal the clients that the context omits, and an organization's perimeters have very many.
+    fn omit_known_locations(&mut self) {
+        let rules = self.survivors.iter().chain([self.lost]).flat_map(|side| side.statements_for(self.operation));
+        let own_keys =
+            BTreeSet::from_iter(rules.filter(|rule| !rule.layer.is_control()).flat_map(Rule::condition_keys));
+
+        let mut choices = std::mem::take(&mut self.choices);
+        choices.retain(|field, _| match field {
+            Field::Location(key) => own_keys.contains(key.as_str()) || !self.is_known_everywhere(key),
+            _ => true,
+        });
+        self.choices = choices;
+    }
+
     /// Combines the values into probes. If there are too many combinations, the result has a doubt, and at most the
     /// witnesses.
     fn finish(mut self) -> Probes {
         self.add_spellings();
         self.move_paths_into_organization();
 
-        let combination_count = self.choices.values().map(BTreeSet::len).fold(1, usize::saturating_mul);
+        if self.combination_count() > COMBINATIONS_MAX {
+            self.omit_known_locations();
+        }
+        let combination_count = self.combination_count();
         let (location_choices, request_choices): (Choices, Choices) =
             self.choices.into_iter().partition(|(field, _)| matches!(field, Field::Location(_)));
         let one_empty_probe = || vec![Probe::default()];
