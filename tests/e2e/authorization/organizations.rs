@@ -202,6 +202,26 @@ async fn the_client_can_be_in_a_vpc() {
     }
 }
 
+/// Catches a failover check that ignores the cluster's client context or its own, or that cannot accept a policy there.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_failover_check_knows_where_the_clients_are() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = organization_file(&dir, &json!({ "StringNotEquals": { "aws:SourceVpce": "vpce-1" } }));
+    let dev = small_cluster(&["--identities", &file, "--client-context", "aws:SourceVpce=vpce-1"]).await;
+    let key = call_ok(&dev, FIRST_REGION, "CreateKey", json!({ "MultiRegion": true })).await;
+    let replica = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": STANDBY });
+    call_ok(&dev, FIRST_REGION, "ReplicateKey", replica).await;
+    run(&dev, &["test", "settle"], 0);
+
+    let check = |flags: &[&str], code| run(&dev, &[&["failover", "check"], flags].concat(), code);
+    let first = format!("--client-context={FIRST_REGION}:aws:SourceVpce=vpce-1");
+    check(&[], 0);
+    check(&[&first, "--client-context=aws:SourceVpce=vpce-2"], 1);
+    let report = check(&[&first], 3);
+    let (_, policy) = report.split_once("--accept-gap ").unwrap();
+    check(&[&first, "--accept-gap", policy.split('.').next().unwrap()], 0);
+}
+
 /// Catches a GenerateRandom that skips authorization for a made-up root user, although a control policy binds it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_deny_stops_generate_random() {

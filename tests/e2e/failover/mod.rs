@@ -3,10 +3,12 @@
 mod deployed;
 mod evidence;
 mod generate;
+mod modules;
 mod mutations;
 mod outages;
 mod plans;
 mod templates;
+mod wrong_passes;
 
 use serde_json::{Value, json};
 
