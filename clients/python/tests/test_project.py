@@ -41,7 +41,7 @@ def test_every_tool_gives_the_same_verdict(pytester: pytest.Pytester, *, has_org
     shutil.copytree(PROJECT, pytester.path, dirs_exist_ok=True)
     if not has_organization:
         pytester.makefile(".toml", keyrum='seed_files = ["keys.tfstate"]')
-    test = pytester.makepyfile(FAILOVER_TEST)
+    test = str(pytester.makepyfile(FAILOVER_TEST))
 
     question = ["--role=app", "--fault=outage", "--must-fail-over"]
     for command in [

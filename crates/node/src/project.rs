@@ -83,10 +83,10 @@ impl ProjectSettings {
         let original = DeTable::parse(text).map_err(|error| locate(&error))?.into_inner();
         reject_unknown_keys(&original)?;
 
-        let mut table = original.clone();
-        let emulation = Emulation::take_checked_from(&mut table, directory)?;
-        let switches = deserialize(split_table(&mut table, &ProjectSwitches::KEYS))?;
-        let mut deployment = Deployment { emulation, ..deserialize(table)? };
+        for table in single_items(&original) {
+            Self::from_table(table, directory)?;
+        }
+        let Self { mut deployment, switches } = Self::from_table(original.clone(), directory)?;
 
         let at = |key, index, problem| (offset_of(&original, key, index), problem);
         for (index, source) in deployment.seed_files.iter_mut().enumerate() {
@@ -106,6 +106,12 @@ impl ProjectSettings {
             return Err(at("seed_parameters", 0, "`seed_parameters` needs a template in `seed_files`".to_owned()));
         }
         Ok(Self { deployment, switches })
+    }
+
+    fn from_table(mut table: DeTable<'_>, directory: &Path) -> Result<Self, Problem> {
+        let emulation = Emulation::take_checked_from(&mut table, directory)?;
+        let switches = deserialize(split_table(&mut table, &ProjectSwitches::KEYS))?;
+        Ok(Self { deployment: Deployment { emulation, ..deserialize(table)? }, switches })
     }
 
     /// Returns these settings, with those of `other` in the place of any that is not given. Lists are not merged.
@@ -135,6 +141,19 @@ impl ProjectSettings {
 
 fn deserialize<'i, T: Deserialize<'i>>(table: DeTable<'i>) -> Result<T, Problem> {
     T::deserialize(toml::Deserializer::from(Spanned::new(0..0, table))).map_err(|error| locate(&error))
+}
+
+/// Returns a table for each item of a list, in which the list has only that item and its position. serde reports an
+/// invalid item at the start of its list, which may be many lines earlier.
+fn single_items<'i>(table: &DeTable<'i>) -> Vec<DeTable<'i>> {
+    let mut tables = Vec::new();
+    for (key, value) in table {
+        for item in value.get_ref().as_array().into_iter().flatten() {
+            let list = DeValue::Array([item.clone()].into_iter().collect());
+            tables.push(DeTable::from_iter([(key.clone(), Spanned::new(item.span(), list))]));
+        }
+    }
+    tables
 }
 
 fn reject_unknown_keys(table: &DeTable<'_>) -> Result<(), Problem> {
@@ -200,6 +219,8 @@ mod tests {
             ("identities = 'b.toml'", "line 2: cannot read the `identities` file"),
             ("attestation_root = 'b.pem'", "line 2: cannot read the `attestation_root` file"),
             ("regions = ['us-east-1',\n'us-east-1']", "line 3: the Region us-east-1 is listed twice"),
+            ("regions = ['us-east-1',\n'US EAST']", "line 3: \"US EAST\" is not a Region"),
+            ("client_context = [\n'x=y']", "line 3: \"x\" cannot be set"),
             ("account = 111122223333", "expected a quoted string"),
             ("hold_transient = '6m'", "line 2: the duration 6m is too long"),
             ("require_waits = 'no'", "line 2: invalid type: text, expected a boolean"),
