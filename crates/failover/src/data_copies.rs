@@ -32,6 +32,7 @@ pub(crate) fn examine(copies: &[&DataCopy], check: &OutageCheck<'_>, outage: &mu
 
     // The indexes of the findings about impossible copies, by the ARN of the original's key.
     let mut impossible = BTreeMap::<String, Vec<usize>>::new();
+    let mut accepted = BTreeMap::new();
     let mut sentences_by_key = BTreeMap::<&str, Vec<String>>::new();
     for copy in copies {
         let DataCopy { resource, key, target_key, .. } = copy;
@@ -55,7 +56,9 @@ pub(crate) fn examine(copies: &[&DataCopy], check: &OutageCheck<'_>, outage: &mu
                     });
                     if !is_impossible {
                         warnings.extend(about_copy.map(|finding| Finding { status: Status::Unchecked, ..finding }));
-                    } else if !accept(copy, original, check, notes) {
+                    } else if let Some(flag) = accept(copy, original, check, notes) {
+                        accepted.extend(original.map(|key| (key.arn.clone(), flag)));
+                    } else {
                         if let Some(key) = original {
                             impossible.entry(key.arn.clone()).or_default().push(findings.len());
                         }
@@ -86,6 +89,12 @@ pub(crate) fn examine(copies: &[&DataCopy], check: &OutageCheck<'_>, outage: &mu
         }
     }
     for key in keys {
+        if let Some(flag) = accepted.get(&key.arn)
+            && key.status > Status::Accepted
+        {
+            key.status = Status::Accepted;
+            key.summary = format!("accepted with {}", flag.name());
+        }
         if let Some(indexes) = impossible.remove(&key.arn) {
             key.findings.extend(indexes);
             key.survivors.clear();
@@ -93,21 +102,25 @@ pub(crate) fn examine(copies: &[&DataCopy], check: &OutageCheck<'_>, outage: &mu
     }
 }
 
-/// Returns whether the user accepts that a copy breaks, by its own name or by the original's key, and records that.
-fn accept(copy: &DataCopy, original: Option<&KeyResult>, check: &OutageCheck<'_>, notes: &mut Footnotes) -> bool {
+/// Returns the flag with which the user accepts that a copy breaks, by its own name or by the original's key, and records that.
+fn accept(
+    copy: &DataCopy,
+    original: Option<&KeyResult>,
+    check: &OutageCheck<'_>,
+    notes: &mut Footnotes,
+) -> Option<Flag> {
     let is_accepted = |key: &&KeyResult| {
         let stored = key.account.parse().ok().zip(key.key_id.parse().ok());
         let stored = stored.and_then(|(account, id)| check.lost.state.key(KeyRef { account, id }));
         stored.is_some_and(|key| check.selection.accepts_key(key))
     };
-    if let Some(key) = original.filter(is_accepted) {
-        notes.accept(Flag::Key, &key.name);
-    } else if check.selection.accepts_name(&copy.resource) {
-        notes.accept(Flag::Gap, &copy.resource);
-    } else {
-        return false;
-    }
-    true
+    let (flag, name) = match original.filter(is_accepted) {
+        Some(key) => (Flag::Key, &key.name),
+        None if check.selection.accepts_name(&copy.resource) => (Flag::Gap, &copy.resource),
+        None => return None,
+    };
+    notes.accept(flag, name);
+    Some(flag)
 }
 
 fn region_in(key: &str) -> Option<Region> {

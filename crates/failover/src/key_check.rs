@@ -46,7 +46,7 @@ use crate::regional_key::RegionalKey;
 use crate::regional_values::translate;
 use crate::report::{Cause, KeyResult, Place};
 use crate::side::Side;
-use crate::site::Actor;
+use crate::site::{Actor, unnamed_role_arn};
 use crate::unseen_callers::unproven;
 use crate::values::OTHER_ACCOUNT;
 
@@ -321,6 +321,11 @@ impl<'s> KeyCheck<'s> {
                 continue;
             }
             if self.accept_failures_of(&root, &[], record) {
+                continue;
+            }
+            let unnamed_role = unnamed_role_arn(self.lost.region(), account);
+            if selection.accepts_principal(&unnamed_role) {
+                record.accept(Flag::Principal, &unnamed_role);
                 continue;
             }
 

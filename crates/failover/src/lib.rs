@@ -212,9 +212,20 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         request.require_results(&outages)?;
     }
 
-    // Build the report. `conclude` replaces the placeholders in `result` and `text`.
     notes.sentences.extend(cluster.calls.gap.clone());
     notes.warn_about_closed_gaps(&selection);
+    Ok(build_report(cluster, &unusable, outages, &notes, &Origins::new(stacks, &loader_notes)))
+}
+
+/// Returns the report of some outages. `unusable` has the Regions that the check needed, but could not use.
+fn build_report(
+    cluster: &Cluster,
+    unusable: &BTreeSet<&Region>,
+    outages: Vec<Outage>,
+    notes: &Footnotes,
+    origins: &Origins<'_>,
+) -> Report {
+    // `conclude` replaces the placeholders in `result` and `text`.
     let needed_but_down = cluster.unreachable.iter().filter(|down| unusable.contains(&down.region));
     let mut report = Report {
         result: Status::Ok,
@@ -225,11 +236,10 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         notes: notes.lines(),
         text: String::new(),
     };
-    let origins = Origins::new(stacks, &loader_notes);
     for finding in report.findings_mut() {
         notes.complete_advice(finding);
         origins.reword(finding);
     }
     report.conclude();
-    Ok(report)
+    report
 }

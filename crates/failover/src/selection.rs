@@ -426,7 +426,7 @@ fn select_gaps(
             closed.push(selector.clone());
         } else {
             let hint = if names.is_empty() {
-                "there is none to accept".to_owned()
+                "there is none to accept, and no policy has that name".to_owned()
             } else {
                 format!("there are {}", list(names))
             };

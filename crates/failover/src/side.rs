@@ -187,6 +187,15 @@ impl<'s> Side<'s> {
         self.statements().map(|(rule, _)| rule).filter(|rule| rule.is_deny)
     }
 
+    /// Returns whether a Deny stops every request for an operation.
+    pub(crate) fn denies_every_request(&self, operation: GrantOperation) -> bool {
+        self.denies().any(|deny| {
+            deny.operations.has(operation)
+                && !deny.condition_keys().any(|key| self.is_variable(key))
+                && self.applies(deny, &Probe::default())
+        })
+    }
+
     /// Returns the rules that have a condition with a [`resource_field`].
     pub(crate) fn rules_naming_resources(&self) -> impl Iterator<Item = &Rule> {
         let names_resource =

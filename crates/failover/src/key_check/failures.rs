@@ -101,16 +101,22 @@ impl<'s> KeyCheck<'s> {
 
     /// Returns the places of the policies behind a doubt, if `--accept-gap` accepts them all.
     fn accepted_places(&self, attempt: &Attempt<'_>, side: &Side<'_>, doubt: &Doubt) -> Option<Vec<Place>> {
-        if self.outage.selection.gap_selectors.is_empty() {
-            return None;
-        }
         let places = places_behind(&attempt.comparison.lost, side, attempt.usage.operations.first(), doubt);
         (!places.is_empty() && places.iter().all(|place| self.accepted_name(place).is_some())).then_some(places)
     }
 
     /// Returns the places of the policies that leave an attempt undecided on a survivor, if the user accepts them all.
     fn accepted_doubts(&self, attempt: &Attempt<'_>) -> Option<Vec<Place>> {
+        if self.outage.selection.gap_selectors.is_empty() {
+            return None;
+        }
+
+        let operation = attempt.usage.operations.first();
         self.doubts(attempt).into_iter().find_map(|(side, doubts)| {
+            // A catch-all is undecided even if it is certain to be denied, but the flag must not hide that.
+            if side.denies_every_request(operation) && !attempt.comparison.lost.denies_every_request(operation) {
+                return None;
+            }
             let places: Option<Vec<_>> = doubts.iter().map(|it| self.accepted_places(attempt, side, it)).collect();
             places.map(|places| places.concat())
         })
