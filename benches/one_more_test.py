@@ -41,7 +41,7 @@ def test_round_trip(number, aws):
     assert kms.decrypt(CiphertextBlob=ciphertext)["Plaintext"] == b"card 4111"
 """
 
-KEYRUM_FIXTURE = """
+CLUSTER_FIXTURE = """
 @pytest.fixture
 def aws(keyrum_cluster):
     pass
@@ -100,7 +100,7 @@ def main() -> None:
         directory = Path(temporary)
         (directory / "pytest.ini").touch()
         (directory / "stack.json").write_text(template())
-        (directory / "test_keyrum.py").write_text(SUITE.format(fixture=KEYRUM_FIXTURE))
+        (directory / "test_keyrum.py").write_text(SUITE.format(fixture=CLUSTER_FIXTURE))
         (directory / "test_moto.py").write_text(SUITE.format(fixture=MOTO_FIXTURE))
         # The copy keeps Python's bytecode out of the checkout. The first run writes it.
         shutil.copytree(PACKAGE, directory / "keyrum")

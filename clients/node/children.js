@@ -9,7 +9,7 @@ const { realProcess } = require('./variables.js');
 /** @typedef {Record<string, string | undefined>} Environment */
 
 /** The variable that marks an environment which must get no changes. */
-const EXACT = '_KEYRUM_EXACT_ENVIRONMENT';
+const EXACT = '_EXACT_ENVIRONMENT_FOR_KEYRUM';
 
 /** When the latest child process was started, on the clock of `performance`. */
 const latestChild = { startedAt: 0 };
