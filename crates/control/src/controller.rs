@@ -30,7 +30,7 @@ use crate::discovery::leader::OrLeader;
 use crate::discovery::run_file::RunFile;
 use crate::failover;
 use crate::fault_tolerance::{self, ProbeReport};
-use crate::faults::ledger::LedgerEntry;
+use crate::faults::ledger::{LedgerEntry, lags_hid_nothing};
 use crate::faults::{self, FaultInjector, FaultReport, FaultRequest, InjectionResult};
 use crate::history::{self, HistoryPage, HistoryQuery, IndexProgress};
 use crate::logical_ids::{Lookup, Resolved};
@@ -143,10 +143,20 @@ impl LocalCluster {
     }
 
     async fn calls(&self, filter: CallFilter) -> Result<CallList, ControlError> {
-        match self.request(Request::ApiFaults { request: ApiFaultRequest::Calls(filter) }).await? {
-            Reply::Calls(calls) => Ok(calls),
-            other => Err(unexpected(other)),
+        let mut list = match self.request(Request::ApiFaults { request: ApiFaultRequest::Calls(filter) }).await? {
+            Reply::Calls(list) => list,
+            other => return Err(unexpected(other)),
+        };
+
+        // Until a lag has hidden a write, its state is the latest one, and explains no error.
+        let has_lagged = list.calls.iter().filter_map(|call| call.decision.as_ref()).any(|decision| decision.lag);
+        if has_lagged && lags_hid_nothing(&self.ledger(LedgerRequest::List).await?.0) {
+            for decision in list.calls.iter_mut().filter_map(|call| call.decision.as_deref_mut()) {
+                decision.lag = false;
+                *decision = std::mem::take(decision).with_summary();
+            }
         }
+        Ok(list)
     }
 
     /// Sends a request to the supervisor, and returns its message.

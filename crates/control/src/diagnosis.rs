@@ -19,7 +19,6 @@ use keyrum_types::escape_for_terminal;
 use serde::Deserialize;
 
 use crate::controller::LocalCluster;
-use crate::faults::ledger::{LedgerEntry, LedgerKind};
 use crate::supervisor::protocol::LedgerRequest;
 use crate::{ControlError, failover};
 use outage::Outage;
@@ -38,24 +37,13 @@ pub(crate) struct DiagnosisRequest {
 /// Returns the lines about the test that has run since the last reset.
 pub(crate) async fn diagnose(cluster: &LocalCluster, request: DiagnosisRequest) -> Result<Vec<String>, ControlError> {
     let (entries, _) = cluster.ledger(LedgerRequest::List).await?;
-    let mut log = cluster.all_calls().await?;
-    acquit_idle_lags(&entries, &mut log);
+    let log = cluster.all_calls().await?;
     let outage = Outage::at_failure(&entries, &log, &request.faults);
 
     // Most failed tests have nothing to do with KMS, and do not need the states.
     let needs_states = outage.is_some() || !failed_calls::unrecovered(&log.calls).is_empty();
     let regions = if needs_states { Some(failover::read_cluster(&cluster.find().await?).await) } else { None };
     Ok(World::real().blocking.run(move || causes(&log, outage.as_ref(), regions.as_ref())).await)
-}
-
-/// Removes the calls' marks of a lag if no lag has hidden a write. Its old state was then the latest one.
-fn acquit_idle_lags(entries: &[LedgerEntry], log: &mut CallList) {
-    let mut lags = entries.iter().filter(|entry| entry.fault.kind == LedgerKind::Lag).peekable();
-    if lags.peek().is_some() && lags.all(|lag| !lag.has_other_effects && !lag.is_uncertain) {
-        for decision in log.calls.iter_mut().filter_map(|call| call.decision.as_mut()) {
-            decision.lag = false;
-        }
-    }
 }
 
 fn causes(log: &CallList, outage: Option<&Outage>, regions: Option<&Cluster>) -> Vec<String> {

@@ -160,6 +160,12 @@ impl Ledger {
     }
 }
 
+/// Returns whether there are `lag` faults among these, and none of them has hidden a write.
+pub(crate) fn lags_hid_nothing(entries: &[LedgerEntry]) -> bool {
+    let mut lags = entries.iter().filter(|entry| entry.fault.kind == LedgerKind::Lag).peekable();
+    lags.peek().is_some() && lags.all(|lag| !lag.has_other_effects && !lag.is_uncertain)
+}
+
 impl InjectedFault {
     /// Returns the Region of an outage.
     pub(crate) fn lost_region(&self) -> Option<&Region> {
