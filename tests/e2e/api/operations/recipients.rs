@@ -169,7 +169,8 @@ async fn invalid_attestation_documents_are_rejected() {
     *altered.last_mut().unwrap() ^= 1;
     let hour_ms = 60 * 60 * 1000;
     let no_root = with_advice("the document's certificate chain does not lead to a trusted root");
-    let not_fresh = "the document's timestamp is more than 5 minutes from this server's time";
+    let not_fresh =
+        "the document's timestamp is more than 5 minutes before this server's time, or more than 150 s after it";
     for (document, message) in [
         (altered, "the document's signature does not verify"),
         (untrusted_hypervisor.attest(now_ms(), &enclave), no_root.as_str()),
