@@ -559,7 +559,8 @@ def test_an_unclear_test_passes_only_with_an_invariant_and_without_strictness(py
     for name in ("test_checked", "test_unchecked", "test_strict"):
         shown = [f"  | def {name}(*", "  | AssertionError: *", "  Code: *test_app.py:*", f"  Replay: *::{name}"]
         result.stdout.fnmatch_lines(shown)
-    assert str(result.stdout).count("expects success") == 1
+    assert str(result.stdout).count('"unclear" means') == 1
+    assert "merely expects success" not in str(result.stdout)
 
 
 SUBTESTS = """

@@ -122,6 +122,10 @@ async fn a_lag_needs_a_write_and_a_share_needs_a_match() {
     cluster.run("fault answer ThrottlingException ListKeys --share 0.0001").await;
     cluster.call_until_ok("ListKeys", &json!({})).await;
     assert_lines(&review(&cluster).await, &[]);
+
+    // The test packages warn about a count of zero.
+    let status = RawRequest::keyrum_route("GET", "faults").send(&cluster.endpoint).await.unwrap().json();
+    assert!(status["faults"].as_array().unwrap().iter().any(|it| it["fault"] == "answer" && it["effect_count"] == 1));
 }
 
 /// Catches an idle fault without a notice, because it held a message that the Regions exchange after each reset.

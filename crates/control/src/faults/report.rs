@@ -167,7 +167,8 @@ impl ActiveFault {
             description: describe::api_fault(active),
             since_ms: active.since_ms,
             left_ms: active.left_ms,
-            effect_count: active.answered,
+            // A share may spare every matching request by chance, which must not make the fault look misdirected.
+            effect_count: active.answered.max(active.met.min(1)),
             effects: describe::api_effects(active),
             details: json!(active),
         }
