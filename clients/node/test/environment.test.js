@@ -91,7 +91,7 @@ test('a fixture with --forward serves all services, and can take them down', asy
   const url = `http://127.0.0.1:${/** @type {import('node:net').AddressInfo} */ (upstream.address()).port}`;
 
   const outer = manualFixture();
-  const { cluster, beforeAll, afterAll } = manualFixture({ flags: ['--forward', url] });
+  const { cluster, beforeAll, afterAll } = manualFixture({ flags: ['--forward', url], strict: false });
   await outer.beforeAll();
   context.after(outer.afterAll);
   await beforeAll();
@@ -99,8 +99,8 @@ test('a fixture with --forward serves all services, and can take them down', asy
 
   const authorization = 'AWS4-HMAC-SHA256 Credential=a/20260101/eu-west-1/s3/aws4_request, SignedHeaders=host, Signature=0';
   const status = async () => (await fetch(`${process.env.AWS_ENDPOINT_URL}/cards`, { headers: { authorization } })).status;
-  assert.equal(await cluster.outage('eu-west-1', status), 200);
-  assert.equal(await cluster.outage('eu-west-1', { allServices: true }, status), 503);
+  assert.equal(await cluster.outage('eu-west-1', { allServices: false }, status), 200);
+  assert.equal(await cluster.outage('eu-west-1', status), 503);
   assert.match(await cluster.report(), /^ {2}s3 GET in eu-west-1 failed with ServiceUnavailable/m);
   assert.equal((await cluster.report()).match(/s3 GET in eu-west-1 failed/g)?.length, 1);
 
