@@ -331,7 +331,7 @@ def test_the_explorers_outage_fails_forwarded_services(
     with socket.socket() as upstream:
         upstream.bind(("127.0.0.1", 0))
         flags = f"keyrum_flags=--forward http://127.0.0.1:{upstream.getsockname()[1]}"
-        explorer = ["--fault=outage", "--must-fail-over=us-east-1/ListKeys/0", f"--all-services={all_services}"]
+        explorer = ["--fault=outage", "--must-fail-over=ListKeys", f"--all-services={all_services}"]
         arguments = [f"--keyrum-explore-arg={argument}" for argument in explorer]
         result = pytester.runpytest_subprocess("--keyrum-explore", "-o", flags, *arguments)
     result.assert_outcomes(passed=1 - failed, failed=failed)

@@ -36,7 +36,7 @@ impl MentionedRoles {
             let digits = start.checked_sub(ACCOUNT_DIGITS).and_then(|first| text.get(first..start));
             let account = digits.and_then(|digits| digits.parse().ok());
             // A comma may also separate the items of a list.
-            for name in [name, name.split(',').next().unwrap_or_default()] {
+            for name in [name.trim_end_matches(','), name.split(',').next().unwrap_or_default()] {
                 self.0.insert((account, name.to_owned()));
             }
         }

@@ -37,6 +37,10 @@ const STS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the upstream may take to respond to an IAM request. Other writes wait meanwhile.
 const IAM_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Stands in for the signature that AssumeRoleWithWebIdentity lacks. Emulators take a request's service from it.
+const PLACEHOLDER_SIGNATURE: &str =
+    "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/iam/aws4_request, SignedHeaders=host, Signature=0";
+
 /// The verbs of the IAM operations that take something away.
 const REMOVALS: &[&str] = &["Delete", "Detach", "Remove", "Untag"];
 
@@ -242,6 +246,8 @@ impl Upstream {
         if let Some(authorization) = parts.headers.get_mut(header::AUTHORIZATION) {
             let for_iam = authorization.to_str().ok()?.replace("/sts/", "/iam/");
             *authorization = for_iam.parse().ok()?;
+        } else {
+            parts.headers.insert(header::AUTHORIZATION, HeaderValue::from_static(PLACEHOLDER_SIGNATURE));
         }
         let body = format!("{form}&Version=2010-05-08");
         self.repeat(&parts, body.into(), wait).await.ok()
