@@ -87,11 +87,12 @@ async fn forwarded_roles_are_unchecked() {
     let result = async |request| control(&dev, "POST", "failover/check", request).await["result"].take();
     assert_eq!(result(json!({})).await, "ok");
 
-    tokio::join!(iam(&dev, "CreateRole&RoleName=app"), async {
-        let (mut upstream, _) = listener.accept().await.unwrap();
-        read_until(&mut upstream, "RoleName=app").await;
-        send(&mut upstream, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await;
-    });
+    // Keyrum cannot copy a role without a trust policy.
+    tokio::select! {
+        biased;
+        _ = iam(&dev, "CreateRole&RoleName=app") => {}
+        () = accept_everything(&mut listener) => panic!("the upstream has stopped"),
+    }
     assert_eq!(result(json!({})).await, "unchecked");
     assert_eq!(result(json!({ "accept_gaps": ["forwarded-iam"] })).await, "ok");
 
@@ -182,7 +183,7 @@ async fn an_outage_of_all_services_fails_forwarded_requests() {
 }
 
 /// Responds to every request with success.
-async fn accept_everything(mut listener: Box<dyn Listener>) {
+async fn accept_everything(listener: &mut Box<dyn Listener>) {
     while let Ok((mut upstream, _)) = listener.accept().await {
         let head = read_until(&mut upstream, "\r\n\r\n").await.to_ascii_lowercase();
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
@@ -196,7 +197,7 @@ async fn accept_everything(mut listener: Box<dyn Listener>) {
 /// both have, and one that outlasts a reset of both.
 #[tokio::test]
 async fn a_change_that_was_not_applied_leaves_a_marker() {
-    let listener = World::real().network.listen("127.0.0.1:0").await.unwrap();
+    let mut listener = World::real().network.listen("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let dev = small_cluster(&["--forward", &url, "--enforce-iam"]).await;
     let marker = dev.ready.data().join("forwarded-iam");
@@ -217,7 +218,7 @@ async fn a_change_that_was_not_applied_leaves_a_marker() {
     tokio::select! {
         biased;
         () = client => {}
-        () = accept_everything(listener) => panic!("the upstream has stopped"),
+        () = accept_everything(&mut listener) => panic!("the upstream has stopped"),
     }
 }
 
@@ -225,7 +226,7 @@ async fn a_change_that_was_not_applied_leaves_a_marker() {
 /// copy, and a call that fails because of that.
 #[tokio::test]
 async fn forwarded_roles_have_their_own_permissions() {
-    let (dev, listener) = start_with_upstream().await;
+    let (dev, mut listener) = start_with_upstream().await;
     let list_keys = async |role: &str| {
         let (_, session) = start_session(&dev, "AssumeRole", &format!("arn:aws:iam::{ACCOUNT}:role/{role}"), "").await;
         call_as(&dev, &session, DEFAULT_REGION, "ListKeys", &json!({})).await.text()
@@ -250,7 +251,7 @@ async fn forwarded_roles_have_their_own_permissions() {
     tokio::select! {
         biased;
         () = client => {}
-        () = accept_everything(listener) => panic!("the upstream has stopped"),
+        () = accept_everything(&mut listener) => panic!("the upstream has stopped"),
     }
 }
 
