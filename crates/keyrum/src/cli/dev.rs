@@ -25,9 +25,9 @@ use super::{Console, DEFAULT_DATA_DIR, UnlockArgs};
 const SHORT_HELP: [(&str, &str); 13] = [
     ("command", "Run this command against a temporary cluster, and then exit"),
     ("role", "Run COMMAND as this IAM role"),
-    ("regions", "Run only these Regions [default: any, on first use]"),
+    ("regions", "Run only these Regions [default: any, when used]"),
     ("seed_files", "Load a template, cdk.out, state, plan or seed file"),
-    ("enforce_iam", "Reject unknown roles, principals and AKIA/ASIA keys"),
+    ("enforce_iam", "Reject unknown roles, principals and access keys"),
     ("propagation_delay", "Let reads lag by up to this duration"),
     ("request_quotas", "Throttle at the request quotas of AWS KMS"),
     ("require_waits", "Replicas and rotations take 2s [default: true]"),
