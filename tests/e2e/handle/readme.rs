@@ -49,7 +49,7 @@ async fn a_role_survives_a_reset() {
     const ROLE: &str = "AWSServiceRoleForRDS";
     let error = super::cluster_builder().flag("--role=app").start().unwrap_err();
     assert!(error.to_string().contains("as_role"), "{error}");
-    let cluster = super::cluster_builder().regions([FIRST_REGION]).start().unwrap();
+    let cluster = super::cluster_builder().regions([FIRST_REGION]).strict(false).start().unwrap();
     assert!(cluster.as_role(ROLE, None).is_err());
     let create_role = async || {
         let _outage = cluster.kms_outage(FIRST_REGION, OutageMode::Refused).unwrap();
