@@ -108,8 +108,8 @@ async fn an_unknown_control_policy_stays_and_so_does_its_gap() {
         assert_eq!(shown.contains("aws_organizations_policy.guard"), is_loaded, "{content} {flags:?}: {shown}");
 
         kms(&dev, "CreateKey", json!({})).await;
-        let (_, report) = run(&dev, "failover check --json");
-        assert_eq!(report.contains("its content is not known yet"), is_gap, "{content} {flags:?}: {report}");
+        let (_, report) = run(&dev, "failover check --accept-gap aws_organizations_policy.guard");
+        assert_eq!(report.contains("Accepted with --accept-gap"), is_gap, "{content} {flags:?}: {report}");
         stop(dev).await;
     }
 }

@@ -158,7 +158,6 @@ impl Context<'_> {
         name: Option<&str>,
         inventory: &'i mut Inventory,
     ) -> Option<(HolderName, &'i mut Holder)> {
-        // Among several accounts, it is the one that has such a holder.
         let possible = name.map_or_default(|name| self.possible_holders(instance, kind, name, inventory));
         let account = only(&possible).map(|holder| holder.account).or_else(|| self.account(instance, inventory));
         let (Some(name), Some(account)) = (name, account) else {

@@ -7,7 +7,7 @@ use keyrum_control::failover::{GapKind, UnknownValue};
 use keyrum_types::account_id_of;
 use serde_json::Value;
 
-use super::context::{Context, only};
+use super::context::Context;
 use super::iam::{memberships, named_holders};
 use super::instance::{Instance, Kind};
 use crate::deployed::inventory::{Held, Inventory, KeyPlace, Removal, grant_id, is_same_policy};
@@ -260,6 +260,7 @@ impl Context<'_> {
     }
 
     /// Returns the holders that a resource may mean by a name. A customer managed policy is attached in its own account.
+    /// Among several accounts, only those count that have such a holder.
     pub(super) fn possible_holders(
         &self,
         instance: &Instance,
@@ -278,10 +279,11 @@ impl Context<'_> {
         let names = accounts.iter().map(|account| HolderName::new(kind, *account, name));
         let is_known =
             |name: &HolderName| inventory.holders.contains_key(name) || inventory.template_holders.contains_key(name);
-        match only(&accounts) {
-            Some(_) if !in_file.is_empty() => names.collect(),
-            _ => names.filter(is_known).collect(),
+        let mut holders = Vec::from_iter(names.filter(is_known));
+        if holders.is_empty() {
+            holders.extend(self.account(instance, inventory).map(|account| HolderName::new(kind, account, name)));
         }
+        holders
     }
 
     /// Returns what an update keeps of the holders that a resource may name, if its policy cannot be loaded.
