@@ -121,6 +121,9 @@ pub struct Topology {
     /// Whether `keyrum dev` or `keyrum cluster up` runs the nodes.
     #[serde(skip)]
     pub is_supervised: bool,
+    /// Whether the node applies the identity file itself, as a standalone node of the first Region does.
+    #[serde(skip)]
+    pub applies_identity_file: bool,
     /// Enables audit records in CloudTrail's format. Without this table, no records are written.
     #[serde(default)]
     pub audit: Option<AuditPlan>,
@@ -377,6 +380,7 @@ impl Topology {
             custom_tags: false,
             required_waits: None,
             is_supervised: true,
+            applies_identity_file: false,
             audit: None,
             history: HistoryLimit::default(),
             snapshot_entries: DEFAULT_SNAPSHOT_ENTRIES,

@@ -142,6 +142,8 @@ pub struct Settings {
     pub is_added_region: bool,
     /// Whether the topology names an identity file, so that a new Region must wait for its identities.
     pub has_identity_file: bool,
+    /// Whether this node applies that file as soon as it can, so that requests should wait for the file's edits.
+    pub applies_identity_file: bool,
     /// The accounts in which no user or role falls back to the root user.
     pub enforcement: Enforcement,
     /// Whether a write fails if it depends on an earlier one that the propagation delay still hides.

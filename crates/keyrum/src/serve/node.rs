@@ -112,6 +112,10 @@ impl NodeSetup {
             .into());
         }
         let (data_dir, name) = find_node(args, &topology)?;
+        // Only the first Region, the home Region, accepts changes to identities.
+        let is_in_home = data_dir.record().regions.first().is_some_and(|home| home.name == name.region);
+        let has_file = topology.identities.as_ref().is_some_and(|file| file.exists());
+        topology.applies_identity_file = !args.supervised && is_in_home && has_file;
         let own_address = data_dir.node(&name).map(|record| record.address);
         if let (true, Some(Address::Ip(IpAddr::V4(own_ip)))) = (args.supervised, own_address)
             && !own_ip.is_loopback()

@@ -58,9 +58,25 @@ impl IdentityManager {
         self.is_admitted.load(Ordering::Relaxed)
     }
 
+    /// Returns whether a request must call [`wait_until_admitted`](Self::wait_until_admitted) first.
+    pub fn delays_requests(&self) -> bool {
+        !self.is_admitted() || *self.awaits_file.borrow()
+    }
+
     /// Waits briefly until this node accepts requests, or returns why it does not.
+    ///
+    /// A node that is about to apply its identity file first waits for that, because the file may revoke the caller. It
+    /// gives up once, so that a file which cannot be applied does not take the node out of service.
     pub async fn wait_until_admitted(&self) -> Result<(), String> {
         let group = &self.group;
+        if *self.awaits_file.borrow() {
+            let mut awaits_file = self.awaits_file.subscribe();
+            let _ = timeout(REQUEST_WAIT, awaits_file.wait_for(|awaits| !awaits)).await;
+            // Without a leader, the node has had no chance to apply the file.
+            if group.not_ready().is_none() {
+                self.awaits_file.send_replace(false);
+            }
+        }
         if self.not_ready_reason().is_some() {
             // The Region may be ready, and this node merely behind.
             group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;

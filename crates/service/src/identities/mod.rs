@@ -151,6 +151,8 @@ pub struct IdentityManager {
     identity_home: Option<Region>,
     is_added_region: bool,
     has_identity_file: bool,
+    /// Whether this node has yet to apply its identity file; see `admission`.
+    awaits_file: tokio::sync::watch::Sender<bool>,
     /// Whether the Region has the identities that it needs to authorize requests; see `admission`.
     is_admitted: AtomicBool,
     /// The last absence after which this node has received the identities that it missed; see `fallback`.
@@ -182,6 +184,7 @@ impl IdentityManager {
             identity_home: settings.identity_home.clone(),
             is_added_region: settings.is_added_region,
             has_identity_file: settings.has_identity_file,
+            awaits_file: tokio::sync::watch::Sender::new(settings.applies_identity_file),
             is_admitted: AtomicBool::new(true),
             caught_up_after: tokio::sync::watch::Sender::new(fallback::FIRST_ABSENCE),
             iam_retry_lock: Arc::default(),

@@ -52,17 +52,17 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        Self::with_domain_key([5; 32]).await
+        Self::with([5; 32], Settings::default()).await
     }
 
-    async fn with_domain_key(domain_key: [u8; 32]) -> Self {
+    async fn with(domain_key: [u8; 32], settings: Settings) -> Self {
         let clock = Arc::new(ManualClock(1_700_000_000_000.into()));
         let mut world = World::real();
         world.clock = clock.clone();
         world.blocking = Blocking::Inline;
         let group = one_node(&world).await;
         let keyring = DomainKeyring::from_bytes(Zeroizing::new(domain_key));
-        let service = Service::new(group, keyring, world, Settings::default());
+        let service = Service::new(group, keyring, world, settings);
         let task_service = service.clone();
         let clock_task = spawn(async move { task_service.scheduler().run_clock().await });
         Self { service, clock, clock_task }

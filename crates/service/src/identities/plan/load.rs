@@ -86,6 +86,7 @@ impl IdentityManager {
         of_node.finish(&self.log).await?;
 
         let state = self.log.latest_identities().await?;
+        self.awaits_file.send_replace(false);
         report.notes.extend(notes);
         report.notes.extend(undeclared_notes(&state, self.definitions(&all, &source), &source));
         Ok(report)

@@ -139,6 +139,23 @@ async fn a_stale_copy_is_no_edit() {
     fixture.shutdown().await;
 }
 
+/// Catches a standalone node that accepts a removed access key until it has applied its file.
+#[tokio::test(start_paused = true)]
+async fn requests_wait_for_a_nodes_file() {
+    let fixture = Fixture::with([5; 32], Settings { applies_identity_file: true, ..Settings::default() }).await;
+    let identities = fixture.service.identities();
+    assert!(identities.delays_requests());
+
+    let request = async {
+        identities.wait_until_admitted().await.unwrap();
+        fixture.is_active(ADA)
+    };
+    let plan = plan();
+    assert_eq!(tokio::join!(request, fixture.start(&plan, START)).0, Some(true));
+    assert!(!identities.delays_requests());
+    fixture.shutdown().await;
+}
+
 /// Catches a rejected edit that is applied in part.
 #[tokio::test(start_paused = true)]
 async fn a_rejected_edit_changes_nothing() {
@@ -191,7 +208,7 @@ async fn an_organization_is_edited_by_policy() {
 async fn the_digest_of_a_secret_depends_on_the_domain_key() {
     let mut baselines = Vec::new();
     for domain_key in [5, 5, 6] {
-        let fixture = Fixture::with_domain_key([domain_key; 32]).await;
+        let fixture = Fixture::with([domain_key; 32], Settings::default()).await;
         fixture.start(&plan(), START).await;
         baselines.push(Vec::from(fixture.service.group().state().stacks().clone()));
         fixture.shutdown().await;
