@@ -274,9 +274,10 @@ impl Selection {
         self.accepted_gaps.contains(&gap.name)
     }
 
-    /// Returns whether `--accept-gap` matches the name of a policy or another resource.
+    /// Returns whether `--accept-gap` has the name of a policy or a copy. A wildcard matches only gaps, because it
+    /// would also accept every policy that is added later.
     pub(crate) fn accepts_name(&self, name: &str) -> bool {
-        self.gap_selectors.iter().any(|selector| matches_wildcards(selector, name))
+        self.gap_selectors.iter().any(|selector| selector == name)
     }
 
     /// Returns whether a gap is left to a check after the apply.

@@ -211,8 +211,14 @@ async fn the_keys_of_replicated_data_are_read() {
         ("aws_s3_bucket", json!({ "bucket": "b", "region": REGIONS[1] })),
         ("aws_s3_bucket_replication_configuration", rules),
     ]);
-    check(&[&keys, &state], "", 0, "aws_secretsmanager_secret.a in eu-west-1 is under aws/secretsmanager").await;
-    check(&[&keys, &state], "", 0, "replication_configuration.a in eu-west-1 names a key in us-east-1").await;
+    check(
+        &[&keys, &state],
+        "--accept-gap aws_s3_bucket_replication_configuration.a",
+        0,
+        "aws_secretsmanager_secret.a in eu-west-1 is under aws/secretsmanager",
+    )
+    .await;
+    check(&[&keys, &state], "", 1, "replication_configuration.a in eu-west-1 names a key in us-east-1").await;
 
     let key = json!({ "Ref": "Key" });
     let encryption = json!([{ "ServerSideEncryptionByDefault": { "KMSMasterKeyID": key } }]);

@@ -22,7 +22,7 @@
 //! | `detached PRINCIPAL STATEMENT` | | Stores a note with the policy of an undefined principal |
 //! | `copy NAME KEY REGION KEY` | | Stores a note that data is copied from us-east-1 to a Region, under the second key |
 //! | `down REGION` | | Makes a Region unreachable |
-//! | `check` | The command's flags | Prints the result of losing us-east-1, or each Region with `lose=each` |
+//! | `check` | The command's flags, and `accept-policy` for `--accept-gap role/ROLE/POLICY` | Prints the result of losing us-east-1, or each Region with `lose=each` |
 //! | `print` | The same | Prints the text of that check, as the command does |
 //!
 //! A `STATEMENT` is `Allow` or `Deny` and a list of operations, with the options `resource` and `if=OPERATOR,KEY,VALUE`.
@@ -141,6 +141,9 @@ impl Script {
 
     fn check(&self, line: &mut Line<'_>, format: fn(&Report) -> String) -> String {
         let lose = line.option("lose").unwrap_or(REGIONS[0]);
+        // The name of an inline policy starts like a role's, but is no ARN.
+        let policies =
+            Vec::from_iter(line.option("accept-policy").into_iter().flat_map(|it| it.split(',')).map(str::to_owned));
         let request = Request {
             lose: (lose != "each").then(|| parse(lose)),
             to: line.option("to").map(parse),
@@ -150,7 +153,7 @@ impl Script {
             accept_keys: line.list("accept-key"),
             accept_aliases: line.list("accept-alias"),
             accept_principals: line.list("accept-principal"),
-            accept_gaps: line.list("accept-gap"),
+            accept_gaps: [line.list("accept-gap"), policies].concat(),
             defer_unknown: line.option("defer-unknown").is_some_and(parse),
             standby: line.pairs("standby").unwrap_or_default(),
             client_context: line.list("client-context").iter().map(|text| parse(text)).collect(),
