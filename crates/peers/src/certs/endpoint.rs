@@ -41,13 +41,13 @@ pub fn ensure_endpoint(dir: &Path, now: UnixMillis) -> Result<(PathBuf, PathBuf)
     let now = now.0 / 1000;
 
     // Keep a certificate that the user has put there, and Keyrum's own if it matches its key and does not expire soon.
-    let matches_key =
-        |cert: &Certificate| read_key(&key_path).is_ok_and(|key| cert.public_key == key.subject_public_key_info());
-    if let Ok(chain) = Certificate::read_all(&cert_path)
-        && let Some(cert) = chain.first()
-        && (cert.subject != SUBJECT || (matches_key(cert) && cert.not_after > now + RENEW_DAYS * DAY))
-    {
-        return Ok((cert_path, key_path));
+    if cert_path.metadata().is_ok_and(|file| file.len() > 0) {
+        let cert = &Certificate::read_all(&cert_path)?[0];
+        let is_own = cert.subject == SUBJECT && cert.not_after == cert.not_before + (VALID_DAYS + 1) * DAY;
+        let matches_key = read_key(&key_path).is_ok_and(|key| cert.public_key == key.subject_public_key_info());
+        if !is_own || (matches_key && cert.not_after > now + RENEW_DAYS * DAY) {
+            return Ok((cert_path, key_path));
+        }
     }
 
     let generate_error = |error: rcgen::Error| CertsError::Generate(error.to_string());
@@ -88,7 +88,8 @@ mod tests {
         std::fs::write(dir.path().join("endpoint.key"), "damaged").unwrap();
         assert_ne!(on_day(800), second);
 
-        let own = rcgen::generate_simple_self_signed(["kms.example".to_owned()]).unwrap().cert.pem();
+        let params = leaf_params(SUBJECT.to_owned(), &[], None).unwrap();
+        let own = params.self_signed(&KeyPair::generate_for(KEY_ALGORITHM).unwrap()).unwrap().pem();
         std::fs::write(dir.path().join("endpoint.pem"), &own).unwrap();
         assert_eq!(on_day(800), own.as_bytes(), "the user's certificate was overwritten");
     }
