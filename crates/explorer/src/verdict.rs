@@ -13,11 +13,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyrum_lab::experiment::Status;
+use keyrum_server::ApiAction::Kms;
 use keyrum_types::Operation;
 
 use crate::ExploreOptions;
 use crate::assertions::{self, PrintedAssertion};
 use crate::cause::Cause;
+use crate::dependency::CallSummary;
 use crate::exploration::Verdict;
 use crate::fault::Fault;
 use crate::identity::{CallShape, ObservedCall, StableValues};
@@ -373,17 +375,48 @@ fn is_same_work_elsewhere(other: &ObservedCall, failed: &ObservedCall, is_new: b
 }
 
 /// Returns whether a fallback can do the work of a failed call. A lookup in an error handler does not do the work of a
-/// cryptographic operation or of a write, and neither does a write in another Region.
+/// cryptographic operation or of a write.
 fn can_replace(fallback: &ObservedCall, failed: &ObservedCall) -> bool {
     let fallback_kind = properties(fallback.summary.operation);
     if properties(failed.summary.operation).uses_key() {
         fallback_kind.uses_key() || fallback_kind.work == Work::ExportsKey
     } else if failed.summary.operation.is_write() {
-        let is_same_region = fallback.summary.region == failed.summary.region;
-        fallback_kind.uses_key() || (fallback.summary.operation.is_write() && is_same_region)
+        can_replace_write(&fallback.summary, &failed.summary)
     } else {
         // Any new call may replace another kind of call, such as a lookup.
         true
+    }
+}
+
+/// Returns whether a fallback can do the work of a failed write. A write in another Region never does.
+fn can_replace_write(fallback: &CallSummary, failed: &CallSummary) -> bool {
+    use Operation::*;
+
+    let fallback_kind = properties(fallback.operation);
+    let is_same_region = fallback.region == failed.region;
+    // RetireGrant with a grant token names no key.
+    let is_same_key = is_same_region && fallback.key.as_ref().zip(failed.key.as_ref()).is_none_or(|(a, b)| a == b);
+    let stops_key = |call: &CallSummary| {
+        matches!(call.operation, Kms(DeleteImportedKeyMaterial | DisableKey | ScheduleKeyDeletion))
+    };
+    let ends_grant = |call: &CallSummary| matches!(call.operation, Kms(RetireGrant | RevokeGrant));
+
+    match failed.operation {
+        // Access that was to end remains, unless another call ends it.
+        _ if stops_key(failed) => is_same_key && stops_key(fallback),
+        _ if ends_grant(failed) => is_same_key && (stops_key(fallback) || ends_grant(fallback)),
+        // These writes prepare no use of a key, so a use does not show that they were needless.
+        Kms(
+            DeleteAlias
+            | DeleteCustomKeyStore
+            | DisableKeyRotation
+            | DisconnectCustomKeyStore
+            | EnableKeyRotation
+            | PutKeyPolicy
+            | RotateKeyOnDemand
+            | UntagResource,
+        ) => is_same_region && fallback_kind.is_essential_write,
+        _ => fallback_kind.uses_key() || (is_same_region && fallback.operation.is_write()),
     }
 }
 

@@ -211,6 +211,8 @@ impl<'t> ScriptedRun<'t> {
         let mut input = json!({ "KeyId": "alias/app" });
         if data == "next" {
             input["Marker"] = json!(data);
+        } else if data == "other-key" {
+            input["KeyId"] = json!(data);
         }
 
         let mut call = self.run.observations.tracker.observe(region, parse_operation(operation), "ASIA", &input);
