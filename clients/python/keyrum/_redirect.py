@@ -16,6 +16,7 @@ import multiprocessing
 import multiprocessing.process
 import os
 import subprocess
+import threading
 import urllib.parse
 from collections.abc import Iterator, Mapping
 from typing import Any, Callable
@@ -48,8 +49,17 @@ NO_CLUSTER_ENDPOINT = f"{DEAD_ENDPOINT}/request-keyrum_module_cluster-or-keyrum_
 # botocore's method that chooses between a client's `endpoint_url` and the configured one.
 CHOOSE_URL = "_compute_configured_endpoint_url"
 
-# The functions that start a child process. asyncio and `os.popen` use the first.
-PROCESS_STARTERS = ((subprocess.Popen, "__init__"), (multiprocessing.process.BaseProcess, "start"), (os, "system"))
+# The functions that start a program, each with the position of its `env` argument if it has one. asyncio and `os.popen`
+# use the first. `os.spawn*`, the other `os.exec*` functions, `pty` and pexpect use `execv` or `execve`.
+PROCESS_STARTERS = (
+    (subprocess.Popen, "__init__", 11),
+    (multiprocessing.process.BaseProcess, "start", None),
+    (os, "system", None),
+    (os, "execv", None),
+    (os, "execve", 2),
+    (os, "posix_spawn", 2),
+    (os, "posix_spawnp", 2),
+)
 
 
 class ExactEnvironment(dict[str, str]):
@@ -174,26 +184,34 @@ def _is_fork(starter: object) -> bool:
 @contextlib.contextmanager
 def _change_children(changes: Callable[[Mapping[str, str], bool], Mapping[str, str | None]]) -> Iterator[None]:
     """Apply `changes(environment, is_fork)` to the environment of each child process."""
+    # Popen may call `os.posix_spawn`, which must not apply the changes again. A forked child has another process ID.
+    starting: set[tuple[int, int]] = set()
 
-    def with_changes(start: Callable[..., Any]) -> Callable[..., Any]:
+    def with_changes(start: Callable[..., Any], position: int | None) -> Callable[..., Any]:
         def start_child(*arguments: Any, **keywords: Any) -> Any:
-            given = keywords.get("env")
-            if isinstance(given, ExactEnvironment):
+            index = position if position and position < len(arguments) else None
+            given = arguments[index] if index else keywords.get("env")
+            thread = (os.getpid(), threading.get_ident())
+            if isinstance(given, ExactEnvironment) or thread in starting:
                 return start(*arguments, **keywords)
-            if given is not None:
-                return start(*arguments, **{**keywords, "env": _changed(given, changes(given, False))})
 
-            override = Override(changes(os.environ, bool(arguments) and _is_fork(arguments[0])))
-            try:
+            with contextlib.ExitStack() as cleanup:
+                if given is None:
+                    cleanup.callback(Override(changes(os.environ, bool(arguments) and _is_fork(arguments[0]))).undo)
+                elif index:
+                    arguments = (*arguments[:index], _changed(given, changes(given, False)), *arguments[index + 1 :])
+                else:
+                    keywords["env"] = _changed(given, changes(given, False))
+                starting.add(thread)
+                cleanup.callback(starting.discard, thread)
                 return start(*arguments, **keywords)
-            finally:
-                override.undo()
 
         return functools.wraps(start)(start_child)
 
     with contextlib.ExitStack() as patches:
-        for owner, name in PROCESS_STARTERS:
-            patches.enter_context(patched(owner, name, with_changes(vars(owner)[name])))
+        for owner, name, position in PROCESS_STARTERS:
+            if start := vars(owner).get(name):
+                patches.enter_context(patched(owner, name, with_changes(start, position)))
         yield
 
 

@@ -74,6 +74,14 @@ def test_children(keyrum_cluster):
         for name in ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_IAM"):
             assert in_child(name, env=env) == keyrum_cluster.endpoint
 
+def test_children_of_os(keyrum_cluster):
+    # Catches a child that keeps AWS's endpoints because `subprocess` does not start it.
+    command = ["sh", "-c", 'test "$AWS_ENDPOINT_URL $AWS_ENDPOINT_URL_IAM" = "$0 $0"', keyrum_cluster.endpoint]
+    assert os.waitpid(os.posix_spawn("/bin/sh", command, os.environ), 0)[1] == 0
+    assert os.waitpid(os.posix_spawnp("sh", command, copied), 0)[1] == 0
+    assert os.spawnvp(os.P_WAIT, "sh", command) == 0
+    assert os.spawnve(os.P_WAIT, "/bin/sh", command, {}) == 0
+
 def test_without_the_fixture():
     assert os.environ["AWS_SECRET_ACCESS_KEY"] == "real"
     with pytest.raises(Left):
@@ -118,7 +126,7 @@ def test_a_request_reaches_the_cluster_or_fails(pytester: pytest.Pytester, monke
     """Catches a request or a secret that leaves by an import, a client or a child, and a lasting guard."""
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "AKIAREAL")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "real")
-    pytester.runpytest_subprocess(pytester.makepyfile(GUARDED)).assert_outcomes(passed=6)
+    pytester.runpytest_subprocess(pytester.makepyfile(GUARDED)).assert_outcomes(passed=7)
 
 
 @pytest.mark.parametrize(
