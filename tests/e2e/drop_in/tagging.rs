@@ -227,7 +227,9 @@ async fn faults_reach_the_tagging_api() {
         for (kms_only, search_error) in [(true, Value::Null), (false, json!("ServiceUnavailable"))] {
             let outage = json!({ "fault": "outage", "region": DEFAULT_REGION, "kms_only": kms_only });
             control_at(url, "POST", "faults", outage).await;
-            assert_eq!(call(url, "UntagResources", untag.clone()).await["__type"], "ServiceUnavailable");
+            let refusal = call(url, "UntagResources", untag.clone()).await;
+            assert_eq!(refusal["__type"], "ServiceUnavailable");
+            assert!(!refusal.to_string().contains(".."), "the message is garbled: {refusal}");
             assert_eq!(call(url, "GetTagKeys", json!({})).await["__type"], search_error);
         }
     }

@@ -53,7 +53,7 @@ impl Profiles {
             if let Some((title, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
                 profile = profile_name(title).map(|name| self.0.entry(name).or_default());
             } else if let Some(profile) = &mut profile
-                && let Some((name, value)) = line.split_once('=')
+                && let Some((name, value)) = line.split_once(['=', ':'])
                 && let Some(value) = value.split(" #").next().map(str::trim)
                 && !value.is_empty()
             {

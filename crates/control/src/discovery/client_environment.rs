@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Once;
 
+use hyper::Uri;
 use keyrum_server::ApiService;
 use keyrum_terminal::output;
 use keyrum_types::Region;
@@ -30,6 +31,21 @@ pub(super) const SESSION_VARIABLE: &str = "KEYRUM_SESSION_KEY";
 
 /// The variables from which AWS clients read their Region. Some clients read only one of them.
 const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+
+/// The domains of AWS's endpoints in all partitions, which include the FIPS, dual-stack and VPC endpoints.
+const AWS_DOMAINS: [&str; 11] = [
+    ".amazonaws.com",
+    ".amazonaws.com.cn",
+    ".amazonaws.eu",
+    ".amazonwebservices.com",
+    ".amazonwebservices.com.cn",
+    ".amazonwebservices.eu",
+    ".aws",
+    ".aws.scloud",
+    ".ic.gov",
+    ".sgov.gov",
+    ".adc-e.uk",
+];
 
 /// The settings that a child process receives through its environment.
 #[derive(Clone)]
@@ -87,18 +103,7 @@ impl ClientEnvironment {
     pub fn variables(&self) -> Vec<(&'static str, Option<OsString>)> {
         let value_of = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
 
-        // The user may have pointed other AWS services, including IAM and tagging, at another emulator. The endpoint of a cluster
-        // that was selected earlier is not one.
-        let is_elsewhere = |name: &str| value_of(name).is_some() && value_of(name) != value_of(ENDPOINT_VARIABLE);
-        let has_other_emulator = is_elsewhere("AWS_ENDPOINT_URL");
-        let is_served = |service: &ApiService| {
-            !service.yields_to_other_emulator() || !(has_other_emulator || is_elsewhere(service.endpoint_variable()))
-        };
-        let mut urls = Vec::from_iter(ApiService::ALL.into_iter().filter(is_served).map(ApiService::endpoint_variable));
-        if !has_other_emulator {
-            urls.push("AWS_ENDPOINT_URL");
-        }
-        urls.push(ENDPOINT_VARIABLE);
+        let urls = endpoint_variables(value_of);
         let mut variables = Vec::from_iter(urls.into_iter().map(|name| (name, Some(OsString::from(&self.endpoint)))));
         variables.push((DATA_VARIABLE, self.data.clone().map(OsString::from)));
         variables
@@ -114,14 +119,17 @@ impl ClientEnvironment {
             variables.push((name, Some(kept.unwrap_or(&self.regions[0]).as_str().into())));
         }
 
-        let own = self.identity.variables.iter().map(|(name, value)| (*name, value.map(OsString::from)));
         if let Some(session) = &self.session {
-            variables.extend(own.filter(|(name, _)| PROFILE_VARIABLES.contains(name)));
+            // The SDK for JavaScript would prefer a selected profile to the session.
+            variables
+                .extend(PROFILE_VARIABLES.into_iter().filter(|name| value_of(name).is_some()).map(|name| (name, None)));
             let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", SESSION_VARIABLE];
             let values = [&session.access_key, &session.secret, &session.token, &session.access_key];
             variables.extend(names.into_iter().zip(values.map(|value| Some(value.into()))));
         } else {
-            variables.extend(own);
+            variables.extend(
+                self.identity.variables.iter().map(|(name, value)| (*name, value.as_ref().map(OsString::from))),
+            );
             if value_of(SESSION_VARIABLE).is_some() {
                 variables.push((SESSION_VARIABLE, None));
             }
@@ -137,4 +145,54 @@ impl ClientEnvironment {
 fn named_regions() -> Vec<String> {
     let values = REGION_VARIABLES.iter().filter_map(|name| std::env::var(name).ok());
     values.filter(|value| !value.is_empty()).collect()
+}
+
+/// Returns the variables that get the cluster's URL, in an environment whose values `value_of` returns.
+fn endpoint_variables(value_of: impl Fn(&str) -> Option<OsString>) -> Vec<&'static str> {
+    // The user may have pointed other AWS services, including IAM and tagging, at another emulator. Neither AWS nor a
+    // cluster that was selected earlier is one.
+    let names_aws = |name: &str| value_of(name).is_some_and(|url| is_aws(&url.to_string_lossy()));
+    let is_elsewhere =
+        |name: &str| value_of(name).is_some() && value_of(name) != value_of(ENDPOINT_VARIABLE) && !names_aws(name);
+    let has_other_emulator = is_elsewhere("AWS_ENDPOINT_URL");
+    let is_served = |service: &ApiService| {
+        let name = service.endpoint_variable();
+        !service.yields_to_other_emulator() || names_aws(name) || !(has_other_emulator || is_elsewhere(name))
+    };
+
+    let mut names = Vec::from_iter(ApiService::ALL.into_iter().filter(is_served).map(ApiService::endpoint_variable));
+    if !has_other_emulator {
+        names.push("AWS_ENDPOINT_URL");
+    }
+    names.push(ENDPOINT_VARIABLE);
+    names
+}
+
+/// Returns whether a URL is an endpoint of AWS.
+fn is_aws(url: &str) -> bool {
+    let host = url.parse::<Uri>().ok().and_then(|uri| uri.host().map(str::to_ascii_lowercase));
+    host.is_some_and(|host| AWS_DOMAINS.iter().any(|domain| host.trim_end_matches('.').ends_with(domain)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches an endpoint of AWS that is kept as if it were another emulator's.
+    #[test]
+    fn only_another_emulator_keeps_its_variable() {
+        let names = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_IAM"];
+        let (aws, other) = (Some("https://iam.amazonaws.com"), Some("http://amazonaws.com.localhost:4566"));
+        for (urls, expected) in [
+            ([None, aws], [true, true]),
+            ([Some("https://vpce-1.kms.us-east-1.vpce.amazonaws.com:443/"), None], [true, true]),
+            ([Some("https://KMS.us-east-1.API.AWS."), other], [true, false]),
+            ([other, aws], [false, true]),
+            ([other, None], [false, false]),
+        ] {
+            let value_of = |name: &str| urls[names.iter().position(|own| *own == name)?].map(OsString::from);
+            let replaced = endpoint_variables(value_of);
+            assert_eq!(names.map(|name| replaced.contains(&name)), expected, "{urls:?}");
+        }
+    }
 }

@@ -24,8 +24,11 @@ const TOKEN: &str = "AWS_SESSION_TOKEN";
 /// The access key ID of the root user, and the secret of every key whose signature is not verified.
 const MADE_UP: &str = "test";
 
+/// The only variable from which the SDK for JavaScript reads the name of a profile.
+const PROFILE: &str = "AWS_PROFILE";
+
 /// The variables that select a profile, in botocore's order of precedence.
-pub(super) const PROFILE_VARIABLES: [&str; 2] = ["AWS_DEFAULT_PROFILE", "AWS_PROFILE"];
+pub(super) const PROFILE_VARIABLES: [&str; 2] = ["AWS_DEFAULT_PROFILE", PROFILE];
 
 /// The settings with which a profile gets credentials that Keyrum cannot inspect.
 const OPAQUE_SETTINGS: [&str; 5] =
@@ -38,7 +41,7 @@ const PROFILE_CHAIN_MAX: usize = 16;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OwnIdentity {
     /// The variables to change, with `None` for those to unset.
-    pub variables: Vec<(&'static str, Option<&'static str>)>,
+    pub variables: Vec<(&'static str, Option<String>)>,
     /// The variable whose profile or role is replaced by the root user.
     pub(super) overridden: Option<&'static str>,
     /// Whether the cluster enforces IAM. It is only looked up if something is overridden.
@@ -126,6 +129,8 @@ struct Selection {
     profile: Option<Source>,
     /// The variable that has selected the profile.
     profile_variable: Option<&'static str>,
+    /// The name of the selected profile, if `AWS_PROFILE` does not have it, so that SDKs disagree.
+    disputed_profile: Option<String>,
 }
 
 impl Selection {
@@ -149,7 +154,9 @@ impl Selection {
             Some((_, name)) => Source::of_profile(profiles, name),
             None => Source::of_profile(profiles, "default"),
         };
-        Self { keys, has_earlier_keys, web_identity, profile, profile_variable: selected.map(|(name, _)| name) }
+        let (profile_variable, name) = selected.unzip();
+        let disputed_profile = name.filter(|name| variable(PROFILE).as_ref() != Some(name));
+        Self { keys, has_earlier_keys, web_identity, profile, profile_variable, disputed_profile }
     }
 
     /// Returns the access key IDs and role ARNs on whose existence the decision depends.
@@ -169,20 +176,25 @@ impl Selection {
             [&self.keys, &self.web_identity, &self.profile].map(|source| source.as_ref().map(is_foreign));
         let mut identity = OwnIdentity::default();
 
-        // The SDK for JavaScript prefers a selected profile to the access key variables.
-        if profile == Some(true) && self.profile_variable.is_some() {
+        let made_up = |name| (name, Some(MADE_UP.to_owned()));
+        let has_selected_profile = profile == Some(false) && self.profile_variable.is_some();
+        let keeps_selection = keys.is_none() && (has_selected_profile || web_identity.or(profile) == Some(false));
+
+        // The SDK for JavaScript ignores the access key variables while a profile is selected. If that profile has no
+        // credentials, it goes on to those of the container or the instance.
+        if self.profile_variable.is_some() && profile.unwrap_or(!keeps_selection) {
             identity.variables.extend(PROFILE_VARIABLES.map(|name| (name, None)));
+        } else if let Some(name) = &self.disputed_profile {
+            identity.variables.push((PROFILE, keeps_selection.then(|| name.clone())));
         }
         if let Some(is_foreign) = keys {
             // The ID stays, so that `--enforce-iam` still rejects a misspelled one.
-            identity.variables.extend(is_foreign.then_some((SECRET, Some(MADE_UP))));
+            identity.variables.extend(is_foreign.then(|| made_up(SECRET)));
             return identity;
         }
 
-        let has_selected_profile = profile == Some(false) && self.profile_variable.is_some();
-        let keeps_selection = has_selected_profile || web_identity.or(profile) == Some(false);
         if !keeps_selection {
-            identity.variables.extend([(KEY_ID, Some(MADE_UP)), (SECRET, Some(MADE_UP)), (TOKEN, None)]);
+            identity.variables.extend([made_up(KEY_ID), made_up(SECRET), (TOKEN, None)]);
             identity.overridden = match (web_identity, profile) {
                 (Some(_), _) => Some("AWS_WEB_IDENTITY_TOKEN_FILE"),
                 (None, Some(_)) => self.profile_variable,
@@ -199,7 +211,7 @@ impl Selection {
             identity.variables.extend(["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"].map(|name| (name, None)));
         }
         if profile == Some(true) {
-            identity.variables.extend(FILE_VARIABLES.map(|name| (name, Some("/dev/null"))));
+            identity.variables.extend(FILE_VARIABLES.map(|name| (name, Some("/dev/null".to_owned()))));
         }
         identity
     }
@@ -235,7 +247,8 @@ mod tests {
         let selection = Selection::new(variable, &Profiles::parse(CONFIG, credentials));
         let identity = selection.decide(&["AKIAKNOWN", "arn:known"].map(str::to_owned).into());
 
-        let changes = identity.variables.iter().map(|(name, value)| format!("{name}={}", value.unwrap_or_default()));
+        let changes =
+            identity.variables.into_iter().map(|(name, value)| format!("{name}={}", value.unwrap_or_default()));
         let overridden = identity.overridden.map(|name| format!("!{name}"));
         changes.chain(overridden).collect::<Vec<_>>().join(",").replace("AWS_", "")
     }
@@ -259,7 +272,6 @@ mod tests {
             ("PROFILE=role", ""),
             ("PROFILE=pod", ""),
             ("PROFILE=misspelled", ""),
-            ("PROFILE=settings", root),
             ("PROFILE=real", &replaced_profile),
             ("PROFILE=sso", &replaced_profile),
             ("PROFILE=on sso", &replaced_profile),
@@ -270,6 +282,30 @@ mod tests {
         ] {
             assert_eq!(changes(environment, CREDENTIALS), expected, "{environment}");
         }
+    }
+
+    /// Catches a profile variable that leads the SDK for JavaScript past the access keys, to a real identity.
+    #[test]
+    fn all_sdks_get_the_same_identity() {
+        let root = "DEFAULT_PROFILE=,PROFILE=,ACCESS_KEY_ID=test,SECRET_ACCESS_KEY=test,SESSION_TOKEN=";
+        for (environment, expected) in [
+            ("PROFILE=settings", root),
+            ("DEFAULT_PROFILE=settings,PROFILE=real", root),
+            ("ACCESS_KEY_ID=minio,SECRET_ACCESS_KEY=s,PROFILE=settings", "DEFAULT_PROFILE=,PROFILE="),
+            ("ACCESS_KEY_ID=minio,SECRET_ACCESS_KEY=s,DEFAULT_PROFILE=known,PROFILE=real", "PROFILE="),
+            ("DEFAULT_PROFILE=known", "PROFILE=known"),
+            ("DEFAULT_PROFILE=known,PROFILE=real", "PROFILE=known"),
+            ("WEB_IDENTITY_TOKEN_FILE=t,ROLE_ARN=arn:known,PROFILE=settings", ""),
+        ] {
+            assert_eq!(changes(environment, CREDENTIALS), expected, "{environment}");
+        }
+    }
+
+    /// Catches a profile that is replaced by the root user because its settings are written as `name: value`.
+    #[test]
+    fn a_setting_may_have_a_colon() {
+        assert_eq!(changes("PROFILE=local", "[local]\naws_access_key_id: AKIAKNOWN"), "");
+        assert_eq!(changes("PROFILE=local", "[local]\nrole_arn: arn:known\nweb_identity_token_file: a=b"), "");
     }
 
     /// Catches a developer's default profile that makes `--enforce-iam` fail, or that hides the cluster's identity.

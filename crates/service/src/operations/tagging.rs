@@ -49,8 +49,7 @@ impl Operations {
 
         // The endpoint fails only KMS's own requests during `outage --kms-only`.
         if self.faults.has_kms_outage() {
-            let why =
-                "KMS has an injected outage in this Region, so no tags were changed. `keyrum fault heal` ends it.";
+            let why = "KMS has an injected outage in this Region; `keyrum fault heal` ends it";
             return Err(ServiceError::Unavailable { why: why.to_owned() });
         }
         Ok(())

@@ -192,7 +192,7 @@ async fn run_script(script: &Path, endpoint: &str, region: &str, data: &Path) ->
             }
         }
         // A script sets the cluster up, so it keeps no profile or web identity. A foreign key loses its secret.
-        command.envs(identity.variables.iter().filter_map(|(name, value)| value.map(|value| (name, value))));
+        command.envs(identity.variables.iter().filter_map(|(name, value)| Some((name, value.as_ref()?))));
         command
     };
 
