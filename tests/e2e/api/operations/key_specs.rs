@@ -165,6 +165,7 @@ async fn china_regions_have_their_own_key_specs() {
     assert_api_error(call.send().await, "UnsupportedOperationException", text);
     let call = account.kms.generate_data_key_pair().key_id(&created.id);
     let call = call.key_pair_spec("ML_KEM_768".into());
+    let text = "DataKeyPairSpec ML_KEM_768 is not supported in this Region";
     assert_api_error(call.send().await, "UnsupportedOperationException", text);
 }
 

@@ -140,11 +140,12 @@ async fn markers_and_limits_are_checked() {
     let call = account.kms.list_resource_tags().key_id(&first_key.id);
     let response = call.marker("made up").send().await;
     assert_api_error(response, invalid, "Invalid NextMarker: made up");
-    // A marker for one key's aliases is not valid for another key or account.
+    // For another key, a marker ends the list, as a made-up one does in AWS. For another account, it is invalid.
     let call = account.kms.list_aliases().key_id(&first_key.id).limit(1);
     let marker = call.send().await.unwrap().next_marker.unwrap();
     let other = account.kms.list_aliases().key_id(&second_key.id).marker(&marker);
-    assert_api_error(other.send().await, invalid, "");
+    let page = other.send().await.unwrap();
+    assert!(page.aliases().is_empty() && !page.truncated);
     let other = TestAccount::on_shared_dev("markers of another account").await;
     assert_api_error(other.kms.list_aliases().marker(&marker).send().await, invalid, "");
 
