@@ -103,6 +103,8 @@ pub struct RunningCluster {
     pub order: Vec<Region>,
     /// Where the endpoint takes its clients to be. Standalone nodes have no such setting.
     pub client_context: Vec<ClientCondition>,
+    /// The failover check's gaps for the edits of the cluster's files that its start has not applied.
+    pub(crate) gaps: Vec<keyrum_failover::Gap>,
     directory: PathBuf,
     /// The connection to the supervisor, or `None` for standalone nodes.
     supervisor: Option<SupervisorLink>,
@@ -143,6 +145,7 @@ impl RunningCluster {
             regions,
             order,
             client_context: run.client_context,
+            gaps: run.gaps,
             directory: directory.to_owned(),
             supervisor: Some(link),
             is_single_process,
@@ -201,6 +204,7 @@ impl RunningCluster {
             regions,
             order,
             client_context: Vec::new(),
+            gaps: Vec::new(),
             directory: data_dir.root().to_owned(),
             supervisor: None,
             is_single_process: false,

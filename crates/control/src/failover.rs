@@ -44,7 +44,7 @@ pub(crate) async fn read_cluster(running: &RunningCluster) -> Cluster {
         states: Vec::new(),
         unreachable: Vec::new(),
         calls: recorded_calls(running).await,
-        gaps: forwarded_gaps(&world, running).await,
+        gaps: [forwarded_gaps(&world, running).await, running.gaps.clone()].concat(),
         client_context: running.client_context.clone(),
         now: world.clock.now(),
     };

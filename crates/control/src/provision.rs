@@ -8,6 +8,7 @@ use keyrum_types::Region;
 use tokio::time::{sleep, timeout};
 
 use crate::Failure;
+use crate::failover::Gap;
 use crate::region_client::RegionClient;
 
 /// How long the Regions may take to deliver their messages.
@@ -18,6 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub trait Provision: Send + Sync {
     /// Returns the IDs and outputs of each CloudFormation stack, for the ready file.
     fn stacks(&self) -> Vec<serde_json::Value>;
+
+    /// Returns the failover check's gaps for the edits of the files that the last [`install`](Self::install) has left.
+    fn gaps(&self) -> Vec<Gap>;
 
     /// Returns whether [`install`](Self::install) needs the nodes' services, and therefore nodes in this process.
     fn needs_services(&self) -> bool;

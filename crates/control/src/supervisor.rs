@@ -234,6 +234,7 @@ impl Supervisor {
                 self.settings.first_use,
                 self.settings.is_disposable,
                 &self.settings.client_context,
+                &self.settings.provision.gaps(),
             )
             .inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         self.has_run_file.store(true, Ordering::SeqCst);

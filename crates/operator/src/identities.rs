@@ -224,24 +224,25 @@ impl IdentitiesFile {
         progress.report_during(applying).await
     }
 
-    /// Creates the new identities, applies the file's edits if `applies_edits`, and returns the summary to print. `node`
+    /// Creates the new identities, applies the file's edits if `applies_edits`, and returns the outcome. `node`
     /// is the name of a node that is started on its own. Does nothing if the client's Region is not the home Region yet.
     pub async fn declare(
         &self,
         first: &RegionClient,
         node: Option<&str>,
         applies_edits: bool,
-    ) -> Result<String, IdentitiesError> {
+    ) -> Result<Declared, IdentitiesError> {
         let failed =
             |error: RegionError| IdentitiesError::ApplyFailed { file: self.file.clone(), cause: error.to_string() };
         let region = first.region();
         let home_region = list(first).await.map_err(failed)?.home;
         if home_region != region.as_str() {
-            return Ok(format!(
+            let summary = format!(
                 "keyrum: the identities file {} was not applied, because {region} does not manage the identities \
                  yet. If {home_region} was removed, finish that with `keyrum cluster remove-region {home_region} --lost`\n",
                 self.file.display()
-            ));
+            );
+            return Ok(Declared { summary, leaves_differences: true });
         }
 
         let request = IdentityAction::Load {
@@ -251,8 +252,18 @@ impl IdentitiesFile {
             applies_edits,
         };
         let change = first.write(|node| self.send(node, &request)).await.map_err(failed)?;
-        Ok(startup_summary(&self.file, &change))
+        let leaves_differences = (change.applied.as_ref())
+            .is_some_and(|it| !(it.differing.is_empty() && it.deleted.is_empty() && it.notes.is_empty()));
+        Ok(Declared { summary: startup_summary(&self.file, &change), leaves_differences })
     }
+}
+
+/// The outcome of applying an identities file at a start.
+pub struct Declared {
+    /// The text for the user.
+    pub summary: String,
+    /// Whether the cluster may still differ from the file.
+    pub leaves_differences: bool,
 }
 
 /// Returns the text of a policy's file. The error is the path and the cause.

@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyrum_control::Failure;
-use keyrum_control::failover::DetachedPolicy;
+use keyrum_control::failover::{DetachedPolicy, Gap, GapKind};
 use keyrum_control::provision::Provision;
 use keyrum_control::region_client::RegionClient;
 use keyrum_node::deployment::{DEPLOYMENT, Deployment};
@@ -39,9 +40,9 @@ pub struct SeedOptions {
     /// resource control policies. This is the default
     #[arg(long, switch(), help_heading = DEPLOYMENT)]
     pub load_organization: Option<bool>,
-    /// The selectors of `--accept-gap`, if the cluster exists only for a failover check.
+    /// Whether the cluster exists only for a failover check.
     #[arg(skip)]
-    pub accepted_gaps: Option<Vec<String>>,
+    pub is_for_failover_check: bool,
 }
 
 impl SeedOptions {
@@ -55,12 +56,9 @@ impl SeedOptions {
 
     /// Returns what becomes of the organization of Terraform states. A failover check has no switch to resolve a
     /// conflict with the identity file's organization, so it then reports the states' policies as gaps.
-    fn organization_use(&self, is_declared: bool) -> OrganizationUse<'_> {
-        match &self.accepted_gaps {
-            Some(accepted) if !is_declared => OrganizationUse::Load { accepted },
-            None if self.load_organization.unwrap_or(true) => OrganizationUse::Load { accepted: &[] },
-            _ => OrganizationUse::Ignore,
-        }
+    fn organization_use(&self, is_declared: bool) -> OrganizationUse {
+        let is_loaded = if self.is_for_failover_check { !is_declared } else { self.load_organization.unwrap_or(true) };
+        if is_loaded { OrganizationUse::Load } else { OrganizationUse::Ignore }
     }
 }
 
@@ -80,6 +78,8 @@ pub struct InitialContents {
     identities: Option<IdentitiesFile>,
     seeds: Option<SeedFile>,
     options: SeedOptions,
+    /// Whether the cluster differed from the files after the last installation.
+    differs: AtomicBool,
     /// Whether seeded replicas must have left the Creating state. That is the default.
     pub waits_for_replicas: bool,
     /// The default is standard output.
@@ -123,7 +123,7 @@ impl InitialContents {
         }
         // The failover check gives such a policy to its holder, but a running cluster cannot.
         let denies =
-            seeds.iter().filter(|_| options.accepted_gaps.is_none()).flat_map(|it| it.description.detached_denies());
+            seeds.iter().filter(|_| !options.is_for_failover_check).flat_map(|it| it.description.detached_denies());
         for DetachedPolicy { holder, name, .. } in denies {
             if identities.as_ref().is_some_and(|file| file.declares_name_of(holder)) {
                 return Err(format!(
@@ -144,7 +144,8 @@ impl InitialContents {
             organization.warnings().iter().for_each(|warning| warn(warning));
         }
 
-        Ok(Self { identities, seeds, options, waits_for_replicas: true, summary: SummaryOutput::Stdout })
+        let differs = AtomicBool::new(false);
+        Ok(Self { identities, seeds, options, differs, waits_for_replicas: true, summary: SummaryOutput::Stdout })
     }
 
     /// Reads like [`read`](Self::read), with the deployment's first Region as the default. The seeds may name any AWS
@@ -183,8 +184,9 @@ impl InitialContents {
         Err(format!("the seed files have a key in {missing}, but the cluster has only {available}; {remedy}").into())
     }
 
-    /// Creates the contents of the seed files through one node of each Region, and prints the summary.
-    async fn install_seeds(&self, seeds: &SeedFile, services: &[Service]) -> Result<(), Failure> {
+    /// Creates the contents of the seed files through one node of each Region, and prints the summary. Returns whether
+    /// differences are left.
+    async fn install_seeds(&self, seeds: &SeedFile, services: &[Service]) -> Result<bool, Failure> {
         let nodes = BTreeMap::from_iter(services.iter().map(|node| (node.region().clone(), node)));
         self.check(&Vec::from_iter(nodes.keys().cloned()))?;
 
@@ -193,10 +195,11 @@ impl InitialContents {
             scope: self.options.scope(),
             has_declared_organization: self.identities.as_ref().is_some_and(IdentitiesFile::has_organization),
         };
-        let summary = seeds.apply(&nodes, options).await;
+        let applied = seeds.apply(&nodes, options).await;
         let is_ignored = self.options.ignore_invalid_seed && seeds.can_be_incomplete();
-        self.print(&summary.or_else(|error| ignore_error(error, is_ignored))?);
-        Ok(())
+        let (summary, leaves_differences) = applied.or_else(|error| ignore_error(error, is_ignored))?;
+        self.print(&summary);
+        Ok(leaves_differences)
     }
 
     fn print(&self, summary: &str) {
@@ -213,6 +216,14 @@ impl Provision for InitialContents {
         self.seeds().map_or_default(SeedFile::installed_stacks)
     }
 
+    fn gaps(&self) -> Vec<Gap> {
+        // Any other start applies the edits, so its differences are changes through the API, which the check judges.
+        let has_gap = self.options.scope() == UpdateScope::Nothing && self.differs.load(Ordering::SeqCst);
+        let reason = "The cluster differs from its files, and was started with --update-stacks=false. To apply their \
+                      edits, start it without that flag";
+        Vec::from_iter(has_gap.then(|| Gap::new("unapplied-edits", GapKind::KeySettings, reason)))
+    }
+
     fn needs_services(&self) -> bool {
         self.seeds.is_some()
     }
@@ -223,14 +234,18 @@ impl Provision for InitialContents {
 
     fn install<'a>(&'a self, home: &'a RegionClient, services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
+            let mut differs = false;
             if let Some(identities) = &self.identities {
                 let applies_edits = self.options.scope() != UpdateScope::Nothing;
-                self.print(&identities.declare(home, None, applies_edits).await?);
+                let declared = identities.declare(home, None, applies_edits).await?;
+                self.print(&declared.summary);
+                differs = declared.leaves_differences;
             }
-            match &self.seeds {
-                Some(seeds) => self.install_seeds(seeds, services).await,
-                None => Ok(()),
+            if let Some(seeds) = &self.seeds {
+                differs |= self.install_seeds(seeds, services).await?;
             }
+            self.differs.store(differs, Ordering::SeqCst);
+            Ok(())
         })
     }
 }

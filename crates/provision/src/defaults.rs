@@ -17,19 +17,16 @@ pub struct SeedDefaults<'a> {
     /// The names and values of `--seed-parameter`.
     pub parameters: &'a [(String, String)],
     /// What becomes of the organization of Terraform states.
-    pub organization: OrganizationUse<'a>,
+    pub organization: OrganizationUse,
 }
 
 /// What becomes of the organization that Terraform states describe.
 #[derive(Clone, Copy)]
-pub enum OrganizationUse<'a> {
+pub enum OrganizationUse {
     /// It is not loaded, and its policies are gaps.
     Ignore,
     /// It is loaded.
-    Load {
-        /// The selectors of `--accept-gap`. The policies that they name are never loaded.
-        accepted: &'a [String],
-    },
+    Load,
 }
 
 impl SeedDefaults<'_> {

@@ -78,6 +78,8 @@ pub(crate) struct Installed {
     pub(crate) summary: String,
     /// The catalog's stacks, with the ARNs and IDs that the resources really have.
     pub(crate) stacks: Vec<LoadedStack>,
+    /// Whether resources or the organization still differ from the files.
+    pub(crate) leaves_differences: bool,
 }
 
 /// Installs a description through one node of each Region. `names` stands for all files in messages.
@@ -152,6 +154,7 @@ pub(crate) async fn run(
              identity delete {id}`\n"
         );
     }
+    let organization_differs = description.organization.is_some() && record.notes.has_earlier_organization;
     if has_stacks {
         let name_warnings =
             record.finish(description, files, &regions, &baseline, &mut notice).await.map_err(failed)?;
@@ -163,7 +166,8 @@ pub(crate) async fn run(
     }
     baseline.finish(regions.home.log()).await.map_err(|error| failed(error.to_string()))?;
     summary += &notice.render(options.scope, description.catalog.noun());
-    Ok(Installed { summary, stacks: installed_stacks(description, &regions) })
+    let leaves_differences = organization_differs || !notice.left.is_empty();
+    Ok(Installed { summary, stacks: installed_stacks(description, &regions), leaves_differences })
 }
 
 /// Returns the catalog's stacks, with the ARNs and unique IDs that the files assume replaced by the real ones.

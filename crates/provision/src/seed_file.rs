@@ -97,16 +97,16 @@ impl SeedFile {
             .collect()
     }
 
-    /// Creates what is missing through one node of each Region, and returns a summary for the user. Always waits until
-    /// a replica is usable if it has aliases or belongs to a stack.
+    /// Creates what is missing through one node of each Region, and returns a summary for the user, and whether
+    /// differences are left. Always waits until a replica is usable if it has aliases or belongs to a stack.
     pub(crate) async fn apply(
         &self,
         nodes: &RegionServices<'_>,
         options: install::Options,
-    ) -> Result<String, SeedFileError> {
+    ) -> Result<(String, bool), SeedFileError> {
         let outcome = install::run(&self.description, &self.stack_files, &self.names, nodes, options).await?;
         *lock(&self.installed) = outcome.stacks;
-        Ok(outcome.summary)
+        Ok((outcome.summary, outcome.leaves_differences))
     }
 
     /// Returns the ready file's entry for each stack that `apply` has installed.

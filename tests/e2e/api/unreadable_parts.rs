@@ -78,8 +78,8 @@ async fn an_unreadable_nested_stack_stays() {
     }
 }
 
-/// Catches a control policy that goes because a plan does not know its text, and a gap that goes although the cluster
-/// still lacks its policy.
+/// Catches a control policy that goes because a plan does not know its text, a gap that goes although the cluster still
+/// lacks its policy, and an unapplied edit of the organization that is no gap.
 #[tokio::test]
 async fn an_unknown_control_policy_stays_and_so_does_its_gap() {
     let arn = |resource: &str| format!("arn:aws:organizations::999988887777:{resource}");
@@ -110,6 +110,7 @@ async fn an_unknown_control_policy_stays_and_so_does_its_gap() {
         kms(&dev, "CreateKey", json!({})).await;
         let (_, report) = run(&dev, "failover check --accept-gap aws_organizations_policy.guard");
         assert_eq!(report.contains("Accepted with --accept-gap"), is_gap, "{content} {flags:?}: {report}");
+        assert_eq!(report.contains("unapplied-edits"), flags == ["--update-stacks=false"], "{flags:?}: {report}");
         stop(dev).await;
     }
 }

@@ -16,12 +16,16 @@ const BREAKS: i32 = 1;
 
 /// Returns the exit status and the output of the check of some files.
 async fn check(files: &[Value]) -> (i32, String) {
+    check_with(files, &[]).await
+}
+
+async fn check_with(files: &[Value], flags: &[&str]) -> (i32, String) {
     let dir = tempfile::tempdir().unwrap();
     let paths =
         files.iter().enumerate().map(|(number, file)| write_file(&dir, &format!("m{number}.json"), &file.to_string()));
     let mut command = Command::new(keyrum());
     command.args(["failover", "check", "--lose", "us-east-1", "--regions", "us-east-1,eu-west-1"]).args(paths);
-    let output = command.output().await.unwrap();
+    let output = command.args(flags).output().await.unwrap();
     (output.status.code().unwrap(), combined_output(&output))
 }
 
@@ -73,4 +77,13 @@ async fn neither_a_plan_nor_a_missing_part_hides_a_break() {
 #[tokio::test(flavor = "multi_thread")]
 async fn extended_neither_a_plan_nor_a_missing_part_hides_a_break() {
     check_seeds(10..60, usize::MAX).await;
+}
+
+/// Catches an `--accept-gap` that drops a whole control policy from the files, and with it a certain denial.
+#[tokio::test]
+async fn an_accepted_guardrail_still_denies() {
+    let modules = Design::random(&mut Rng::with_seed(0)).modules(&[Setting::GuardrailRegions].into());
+    let flags = ["--accept-gap", "aws_organizations_policy.approved"];
+    let (status, report) = check_with(&modules.each_ref().map(state), &flags).await;
+    assert_eq!(status, BREAKS, "{report}");
 }

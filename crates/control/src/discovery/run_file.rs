@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 use std::{fmt, io};
 
 use keyrum_endpoint::MutualTls;
+use keyrum_failover::Gap;
 use keyrum_node::data::{self, DataDir, FileId};
 use keyrum_node::deployment::ClientCondition;
 use keyrum_node::files;
@@ -100,6 +101,9 @@ pub struct RunFile {
     /// Where the endpoint takes its clients to be.
     #[serde(default)]
     pub client_context: Vec<ClientCondition>,
+    /// The failover check's gaps for the edits of the cluster's files that its start has not applied.
+    #[serde(default)]
+    pub gaps: Vec<Gap>,
     /// Each Region's nodes, in the topology's order.
     #[serde(deserialize_with = "from_map")]
     pub regions: Vec<(Region, RegionAddresses)>,
@@ -203,6 +207,7 @@ impl ClusterAddresses {
         first_use: bool,
         disposable: bool,
         client_context: &[ClientCondition],
+        gaps: &[Gap],
     ) -> io::Result<()> {
         #[derive(Serialize)]
         struct Run<'a> {
@@ -213,6 +218,8 @@ impl ClusterAddresses {
             first_use: bool,
             disposable: bool,
             client_context: &'a [ClientCondition],
+            #[serde(skip_serializing_if = "<[Gap]>::is_empty")]
+            gaps: &'a [Gap],
             #[serde(flatten)]
             addresses: &'a ClusterAddresses,
         }
@@ -225,6 +232,7 @@ impl ClusterAddresses {
             first_use,
             disposable,
             client_context,
+            gaps,
             started_in: working_dir.map(|working_dir| working_dir.to_string_lossy().into_owned()),
             addresses: self,
         };
@@ -403,7 +411,7 @@ mod tests {
             )
         );
         let run = data_dir.path().join("run.json");
-        addresses.write_run_file(&run, None, false, false, &[]).unwrap();
+        addresses.write_run_file(&run, None, false, false, &[], &[]).unwrap();
         let found = RunFile::find(data_dir.path()).unwrap();
         assert_eq!((found.pid, found.regions.len()), (std::process::id(), 2));
     }

@@ -98,7 +98,7 @@ async fn check(mut args: FailoverCheck, tasks: Tasks) -> Result<Report, Failure>
         () = signals.next() => return Err(DistinctFailure::Interrupted.into()),
     }
 
-    let seed_options = SeedOptions { accepted_gaps: Some(request.accept_gaps.clone()), ..SeedOptions::default() };
+    let seed_options = SeedOptions { is_for_failover_check: true, ..SeedOptions::default() };
     let outcome = with_private_cluster(args.deployment, seed_options, tasks, async |cluster, contents| {
         let mut report = Controller::Local(cluster).check_failover(request).await?;
         if let Some(seeds) = contents.seeds() {

@@ -47,7 +47,7 @@ pub async fn declare_identities(name: NodeName, node: AdminClient, file: PathBuf
     let (name, applies_edits) = (name.to_string(), true);
     for attempt in 1..=ATTEMPTS_MAX {
         match identities.declare(&client, Some(&name), applies_edits).await {
-            Ok(summary) => return output::print_best_effort(&summary),
+            Ok(declared) => return output::print_best_effort(&declared.summary),
             Err(error) if attempt == ATTEMPTS_MAX => output::print_stderr(&format!("keyrum: {error}")),
             Err(_) => sleep(RETRY_DELAY).await,
         }

@@ -52,7 +52,7 @@ fn read_under(policy: &FirstUsePolicy, texts: &[String]) -> String {
         policy,
         account: "000000000000".parse().unwrap(),
         parameters: &[],
-        organization: crate::OrganizationUse::Load { accepted: &["*.accepted".to_owned()] },
+        organization: crate::OrganizationUse::Load,
     };
     let seeds = match SeedFile::read_all(&sources, &defaults) {
         Ok(seeds) => seeds,
@@ -300,7 +300,6 @@ fn a_control_policy_is_loaded_or_a_gap() {
     check(&with(&[policy, vec![late]].concat()), &["{gap", "is not known yet", "!Organization {"]);
 
     check(&with(&control_policy("p", &deny("s3:*"))), &["!{gap", "policies: []"]);
-    check(&with(&control_policy("accepted", &deny("kms:*"))), &["{gap", "policies: []"]);
 }
 
 /// Catches an allow-list that restricts nothing, even one that covers all of KMS, and one that restricts a target with

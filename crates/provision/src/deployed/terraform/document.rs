@@ -16,7 +16,7 @@ use serde_json::error::Category;
 use serde_json::{Map, Value};
 
 use super::configuration::{Configuration, ProviderRegion, Variable};
-use super::instance::{Instance, Kind};
+use super::instance::{Instance, Kind, OrganizationPart};
 use super::policy_document::LateDocument;
 use crate::holders::HolderKind;
 
@@ -349,7 +349,8 @@ impl State {
         state.consumers = state.instances.extract_if(.., |instance| instance.kind.is_consumer()).collect();
         let is_of_organization = |instance: &Instance| matches!(instance.kind, Kind::Organization(_));
         state.organization = state.instances.extract_if(.., |instance| is_of_organization(instance)).collect();
-        state.previous.retain(|instance| !instance.kind.is_consumer() && !is_of_organization(instance));
+        let is_attachment = |instance: &Instance| instance.kind == Kind::Organization(OrganizationPart::Attachment);
+        state.previous.retain(|it| is_attachment(it) || !(it.kind.is_consumer() || is_of_organization(it)));
 
         let has_only_data = state.instances.iter().all(|instance| instance.kind == Kind::Data);
         state.is_empty =

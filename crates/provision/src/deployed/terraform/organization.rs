@@ -25,8 +25,11 @@ const SERVICES: [&str; 4] = ["kms", "sts", "iam", "tag"];
 /// The ID of the service control policy `FullAWSAccess`.
 const FULL_ACCESS_ID: &str = "p-FullAWSAccess";
 
+/// The ID of the resource control policy `RCPFullAWSAccess`, which cannot be detached.
+const FULL_RESOURCE_ACCESS_ID: &str = "p-RCPFullAWSAccess";
+
 /// The policies that AWS attaches, which allow everything.
-const FULL_ACCESS_IDS: [&str; 2] = [FULL_ACCESS_ID, "p-RCPFullAWSAccess"];
+const FULL_ACCESS_IDS: [&str; 2] = [FULL_ACCESS_ID, FULL_RESOURCE_ACCESS_ID];
 
 const UNKNOWN_ID: &str = "one of its IDs is not known yet";
 
@@ -40,9 +43,14 @@ struct Resource<'a> {
 type Obstacle<'r> = (&'r Resource<'r>, String);
 
 /// The resources of AWS Organizations in all states and plans.
+#[derive(Default)]
 struct Resources<'a> {
     parts: Vec<Resource<'a>>,
     policies: Vec<Resource<'a>>,
+    /// The attachments that a plan deletes, replaces or changes, as they are before it.
+    previous_attachments: Vec<Resource<'a>>,
+    /// Likewise, the policies.
+    previous_policies: Vec<Resource<'a>>,
 }
 
 /// An organization, and what became of the policies that it lacks.
@@ -56,24 +64,28 @@ struct Loaded<'r> {
 /// Returns the organization, if it is `wanted` and can be loaded, and reports the policies that stay gaps.
 pub(in crate::deployed) fn load<'a>(
     readings: impl Iterator<Item = &'a Reading<'a>>,
-    wanted: OrganizationUse<'_>,
+    wanted: OrganizationUse,
     report: &mut Report,
 ) -> Result<Option<Organization>, SeedFileError> {
-    let mut resources = Resources { parts: Vec::new(), policies: Vec::new() };
+    let mut resources = Resources::default();
     for Reading(context) in readings {
         let resource = |instance: &'a Instance| Resource { definition: context.definition(instance), instance };
         resources.parts.extend(context.state.organization.iter().map(resource));
         let policies = context.state.instances.iter().filter(|instance| instance.kind == Kind::ControlPolicy);
         resources.policies.extend(policies.map(resource));
+        let previous = |kind: Kind| context.state.previous.iter().filter(move |it| it.kind == kind).map(resource);
+        resources.previous_attachments.extend(previous(Kind::Organization(OrganizationPart::Attachment)));
+        resources.previous_policies.extend(previous(Kind::ControlPolicy));
     }
 
-    let is_wanted = matches!(wanted, OrganizationUse::Load { .. });
+    let is_wanted = matches!(wanted, OrganizationUse::Load);
     if is_wanted && let Some((unit, problem)) = resources.unit_with_two_parents() {
         return Err(SeedFileError::invalid(&report.position(&unit.definition), problem));
     }
     resources.report_missing_policies(report);
+    resources.report_lost_allows(report);
 
-    let reason = match is_wanted.then(|| resources.read(wanted)) {
+    let reason = match is_wanted.then(|| resources.read()) {
         Some(Ok(Some(Loaded { organization, skips, unattached }))) => {
             for policy in unattached {
                 let warning = "it is ignored, because no state attaches it";
@@ -113,9 +125,17 @@ impl Resource<'_> {
         self.instance.text(name).ok_or_else(|| (self, UNKNOWN_ID.to_owned()))
     }
 
-    fn is_accepted(&self, wanted: OrganizationUse<'_>) -> bool {
-        let names_this = |selector: &String| matches_wildcards(selector, &self.definition.address);
-        matches!(wanted, OrganizationUse::Load { accepted } if accepted.iter().any(names_this))
+    /// Returns the policy's ID and the target of this attachment.
+    fn attachment(&self) -> Option<(&str, &str)> {
+        self.instance.text("policy_id").zip(self.instance.text("target_id"))
+    }
+
+    /// Returns whether this is a service control policy with an Allow. An unknown or malformed one may have one.
+    fn may_allow(&self) -> bool {
+        let parsed =
+            self.instance.text("content").and_then(|text| Policy::parse(text, PolicyKind::ServiceControl).ok());
+        control_kind(self.instance.text("type")) == Some(ControlKind::Service)
+            && parsed.is_none_or(|policy| policy.has_allow())
     }
 
     /// Returns whether this is a service control policy that allows everything.
@@ -158,7 +178,7 @@ impl Resources<'_> {
     }
 
     /// Returns the organization with its policies, or `None` if no state has one.
-    fn read(&self, wanted: OrganizationUse<'_>) -> Result<Option<Loaded<'_>>, Obstacle<'_>> {
+    fn read(&self) -> Result<Option<Loaded<'_>>, Obstacle<'_>> {
         let Some(main) = self.of(OrganizationPart::Organization).next() else {
             return Ok(None);
         };
@@ -177,7 +197,6 @@ impl Resources<'_> {
             let left_out = |reason: &str| resource.skip(&format!("it is not loaded, because {reason}"));
 
             let skip = match (resource.policy(kind, &loaded.organization.id), own_targets) {
-                _ if resource.is_accepted(wanted) => left_out("--accept-gap names it"),
                 _ if !is_enabled(main.instance, kind) => {
                     left_out(&format!("{} does not show {} as enabled", main.definition.address, kind.type_name()))
                 }
@@ -203,8 +222,7 @@ impl Resources<'_> {
         }
 
         // A state cannot show that AWS's own attachment was removed, but an allow-list has no effect otherwise.
-        let full_access_ids = self.policies.iter().filter(|it| it.gives_full_access()).filter_map(Resource::id);
-        let with_full_access = full_access_ids.chain([FULL_ACCESS_ID]).filter_map(|id| targets.get(id)).flatten();
+        let with_full_access = self.full_access_ids().into_iter().filter_map(|id| targets.get(id)).flatten();
         loaded.organization.restrict_targets(&with_full_access.map(String::as_str).collect());
 
         loaded.organization.check_size().map_err(|problem| (main, problem))?;
@@ -281,6 +299,45 @@ impl Resources<'_> {
             };
             report.skip(&attachment.definition, skip);
         }
+    }
+
+    /// Adds a gap for each change of a plan that may leave a target without an Allow. Where the files attach none, the
+    /// loaded organization assumes `FullAWSAccess`, which such a target need not have.
+    fn report_lost_allows(&self, report: &mut Report) {
+        let detached = BTreeSet::from_iter(self.previous_attachments.iter().filter_map(Resource::attachment));
+        let attachments = self.of(OrganizationPart::Attachment);
+        // An unchanged resource does not undo a removal.
+        let attached = Vec::from_iter(
+            attachments.filter_map(|it| it.attachment().filter(|pair| it.instance.is_new || !detached.contains(pair))),
+        );
+        let full_access_ids = self.full_access_ids();
+        let with_full_access = attached.iter().filter(|(id, _)| full_access_ids.contains(id));
+        let with_full_access = BTreeSet::from_iter(with_full_access.map(|(_, target)| *target));
+
+        // A policy's earlier version overrides its planned one.
+        let policies = self.policies.iter().chain(&self.previous_policies);
+        let allowed = BTreeMap::from_iter(policies.filter_map(|policy| Some((policy.id()?, policy.may_allow()))));
+        let may_have_allowed = |id: &str| id != FULL_RESOURCE_ACCESS_ID && allowed.get(id) != Some(&false);
+
+        let removed = self.previous_attachments.iter().filter_map(|it| Some((it, it.attachment()?)));
+        let rewritten = self.previous_policies.iter().flat_map(|policy| {
+            attached.iter().filter(move |(id, _)| policy.id() == Some(*id)).map(move |pair| (policy, *pair))
+        });
+        for (resource, (id, target)) in removed.chain(rewritten) {
+            if may_have_allowed(id) && !with_full_access.contains(target) {
+                let reason = format!(
+                    "the plan may take an Allow of {id} from {target}, and no file attaches FullAWSAccess there, so \
+                     every request below it may be denied"
+                );
+                report.skip(&resource.definition, Skip::permissions(None, reason));
+            }
+        }
+    }
+
+    /// Returns the IDs of the service control policies that allow everything.
+    fn full_access_ids(&self) -> BTreeSet<&str> {
+        let own = self.policies.iter().filter(|it| it.gives_full_access()).filter_map(Resource::id);
+        own.chain([FULL_ACCESS_ID]).collect()
     }
 
     /// Returns a unit to which two resources give different parents. AWS cannot move a unit, so one of them is wrong.

@@ -57,7 +57,8 @@ impl Context<'_> {
                 self.note_deletion(previous, inventory);
             }
             Kind::Alias | Kind::Grant => self.note_deletion(previous, inventory),
-            // Deleting an exclusive list or a service-linked role takes no policy away. The others were never loaded.
+            // Deleting an exclusive list or a service-linked role takes no policy away. `organization` judges the changes
+            // to its own resources, and the others were never loaded.
             Kind::ExclusiveInline(_)
             | Kind::ExclusiveAttached(_)
             | Kind::ServiceLinkedRole

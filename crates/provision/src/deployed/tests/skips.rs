@@ -201,3 +201,26 @@ fn a_unit_with_two_parents_is_an_error() {
     (twin.1, twin.2["parent_id"]) = ("twin", "r-a".into());
     check(&[raw_state(&organization()), raw_state(&[twin])], &["ou-b has two parents"]);
 }
+
+/// Catches a plan that passes although it takes a target's last Allow, and a gap for one that only removes a Deny.
+#[test]
+fn a_plan_that_may_take_the_last_allow_is_a_gap() {
+    let allow_all = json!({ "Statement": { "Effect": "Allow", "Action": "*", "Resource": "*" } }).to_string();
+    let full = control_policy("FullAWSAccess", "").remove(1);
+    let [own, own_attachment] = control_policy("own", &allow_all).try_into().unwrap();
+    let [guard, guard_attachment] = control_policy("guard", &deny("kms:Sign")).try_into().unwrap();
+    let (gap, no_gap) = ("from r-a, and no file attaches FullAWSAccess there", "!{gap");
+
+    for (changes, expected) in [
+        (vec![deleted(full.clone())], gap),
+        (vec![deleted(full.clone()), unchanged((full.0, "twin", full.2.clone()))], gap),
+        (vec![deleted(own.clone()), deleted(own_attachment.clone())], gap),
+        (vec![updated(own.clone(), "content", deny("s3:*").into()), unchanged(own_attachment.clone())], gap),
+        (vec![deleted(full.clone()), unchanged(own), unchanged(own_attachment)], no_gap),
+        (vec![(full.clone(), &["delete", "create"][..], full.2)], no_gap),
+        (vec![deleted(guard), deleted(guard_attachment)], no_gap),
+    ] {
+        let tree = organization().into_iter().map(unchanged);
+        check(&plan_of(&Vec::from_iter(tree.chain(changes))), &[expected]);
+    }
+}
