@@ -110,7 +110,9 @@ async fn an_unknown_control_policy_stays_and_so_does_its_gap() {
         kms(&dev, "CreateKey", json!({})).await;
         let (_, report) = run(&dev, "failover check --accept-gap aws_organizations_policy.guard");
         assert_eq!(report.contains("Accepted with --accept-gap"), is_gap, "{content} {flags:?}: {report}");
-        assert_eq!(report.contains("unapplied-edits"), flags == ["--update-stacks=false"], "{flags:?}: {report}");
+        let (_, report) = run(&dev, "failover check --accept-gap unapplied-edits");
+        let is_unapplied = flags == ["--update-stacks=false"];
+        assert_eq!(report.contains("Accepted with --accept-gap"), is_unapplied, "{content} {flags:?}: {report}");
         stop(dev).await;
     }
 }
