@@ -38,7 +38,7 @@ pub struct Deployment {
     #[serde(deserialize_with = "regions")]
     pub regions: Vec<Region>,
     /// Create the keys, aliases, roles, users and policies of a CloudFormation or SAM template, a cdk.out directory, a
-    /// Terraform state or plan, an account's export, or a seed file of Keyrum or local-kms, unless they exist. To choose a
+    /// Terraform state or plan, an account's export, or a seed file of Keyrum or local-kms. To choose a
     /// stack name or Region, write STACK=FILE, @REGION=FILE or STACK@REGION=FILE. May be repeated
     #[arg(long = "seed-file", value_name = "FILE", help_heading = DEPLOYMENT,
           value_parser = OsStringValueParser::new().try_map(SeedSource::parse))]
@@ -48,7 +48,7 @@ pub struct Deployment {
     #[arg(long = "seed-parameter", value_name = "NAME=VALUE", value_parser = parse_seed_parameter, help_heading = DEPLOYMENT)]
     #[serde(deserialize_with = "seed_parameters")]
     pub seed_parameters: Vec<SeedParameter>,
-    /// Create the accounts, users, roles and access keys in this TOML file, unless they exist. Keyrum verifies the
+    /// Create the accounts, users, roles and access keys in this TOML file. Keyrum verifies the
     /// signatures of these access keys
     #[arg(long, value_name = "FILE", help_heading = DEPLOYMENT)]
     pub identities: Option<PathBuf>,
