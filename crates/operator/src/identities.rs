@@ -245,9 +245,13 @@ impl IdentitiesFile {
             return Ok(Declared { summary, leaves_differences: true });
         }
 
+        let file = match node {
+            Some(_) => self.file.file_name().unwrap_or_default().into(),
+            None => std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone()),
+        };
         let request = IdentityAction::Load {
             identities: self.contents.clone(),
-            file_name: self.file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            file: file.to_string_lossy().into_owned(),
             node: node.map(str::to_owned),
             applies_edits,
         };

@@ -16,7 +16,7 @@ use keyrum_types::{AccountId, Region};
 use serde_json::{Map, Value, json};
 
 use crate::position::Position;
-use crate::skip::{Skip, Unknown};
+use crate::skip::{Part, Skip, Unknown};
 use crate::target::Target;
 
 // The resource types. Those of Terraform and of an export are translated to these.
@@ -39,6 +39,8 @@ pub struct Catalog {
     pub(crate) notes: BTreeMap<RootStack, Vec<Note>>,
     /// What the files leave open, and an update therefore leaves alone.
     pub(crate) unknown: Unknown,
+    /// Where the policies and grants come from, as far as that is known.
+    pub(crate) givers: Vec<Giver>,
     /// The forms that were accepted although they are irregular, and the reasons why a deployment would fail.
     pub warnings: Vec<(Position, String)>,
     /// The users and roles of the stacks' accounts that a policy names, but no template defines, by ARN.
@@ -50,6 +52,7 @@ pub struct Catalog {
 impl Catalog {
     /// Adds the stacks of another reader.
     pub(crate) fn append(&mut self, mut other: Self) {
+        self.givers.extend(other.givers.into_iter().map(|it| Giver { stack: it.stack + self.stacks.len(), ..it }));
         self.stacks.append(&mut other.stacks);
         self.policies.append(&mut other.policies);
         self.notes.append(&mut other.notes);
@@ -89,6 +92,16 @@ impl Catalog {
     pub(crate) fn has_root_stack(&self, root_stack: &RootStack) -> bool {
         self.stacks.iter().any(|stack| stack.root_stack == *root_stack)
     }
+}
+
+/// A stack without which a role or user would lack a policy, or a key a grant. Any stack can give one to another's.
+#[derive(Debug, Clone)]
+pub(crate) struct Giver {
+    /// The stack's index in the catalog.
+    pub(crate) stack: usize,
+    /// The ARN of the role, user or key.
+    pub(crate) owner: String,
+    pub(crate) part: Part,
 }
 
 /// The name, Region and account of a *root stack*, which is CloudFormation's term for one that is not nested in

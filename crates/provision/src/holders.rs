@@ -14,6 +14,7 @@ use keyrum_state::{IamSettings, Identity, PolicyVersion, Role, SESSION_SECONDS_M
 use keyrum_types::{AccountId, UnixMillis, account_id_of};
 use twox_hash::XxHash3_128;
 
+use crate::catalog::Giver;
 use crate::position::Position;
 use crate::skip::Part;
 
@@ -199,6 +200,25 @@ impl<D> Holder<D> {
     /// Returns whether this is a user or role that a file defines.
     pub(crate) fn is_created(&self, name: &HolderName) -> bool {
         self.entity.is_some() && name.kind != HolderKind::Group
+    }
+
+    /// Returns the givers of a flattened holder's policies. `own` is the holder before [`flatten`]. A policy that it
+    /// lacks also depends on the stacks that add it to its groups.
+    pub(crate) fn givers(&self, own: &Self, stack: impl Fn(&D) -> usize) -> Vec<Giver> {
+        let inline = self.inline.iter().map(|(name, policy)| {
+            (Part::InlinePolicy(Some(name.clone())), &policy.definition, own.inline.contains_key(name))
+        });
+        let attached = self.attached.iter().map(|(arn, definition)| {
+            let own = own.attached.get(arn);
+            (Part::AttachedPolicy(Some(arn.clone())), own.unwrap_or(definition), own.is_some())
+        });
+
+        let mut givers = Vec::new();
+        for (part, definition, is_own) in inline.chain(attached) {
+            let places = self.groups.values().filter(|_| !is_own).chain([definition]);
+            givers.extend(places.map(|it| Giver { stack: stack(it), owner: self.arn.clone(), part: part.clone() }));
+        }
+        givers
     }
 
     /// Returns the policies of a holder that is not created, for another file's holder or else the failover check.

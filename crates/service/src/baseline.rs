@@ -29,7 +29,7 @@ use crate::log::LogClient;
 /// The property that every defined resource has. It is edited if the resource is removed, or put back.
 pub const DEFINITION: &str = "definition";
 
-/// The source of a property that only its resource's definition can set, whichever file has that.
+/// The source that is given if any file defines the property's resource.
 pub const ITS_DEFINITION: &str = "its definition";
 
 /// The start of the `arn` of each entry that stores a resource's digests.
@@ -164,6 +164,8 @@ pub struct Baseline {
     given: BTreeSet<String>,
     /// The resources whose digests this start leaves as they are.
     postponed: BTreeSet<String>,
+    /// The [marks](Self::mark) of this start, by resource.
+    marks: BTreeMap<String, Digests>,
 }
 
 impl Baseline {
@@ -176,7 +178,15 @@ impl Baseline {
         scope: UpdateScope,
     ) -> Self {
         let earlier = state.stacks().iter().filter_map(parse_entry).collect();
-        Self { scope, earlier, written: BTreeMap::new(), defined, given, postponed: BTreeSet::new() }
+        Self {
+            scope,
+            earlier,
+            written: BTreeMap::new(),
+            defined,
+            given,
+            postponed: BTreeSet::new(),
+            marks: BTreeMap::new(),
+        }
     }
 
     /// Returns whether an entry of the record of stacks belongs to the baseline.
@@ -191,10 +201,14 @@ impl Baseline {
 
     /// Returns whether this start has all the sources of one of a resource's properties.
     fn is_given(&self, resource: &str, digest: &Digest) -> bool {
-        if *digest.sources == *ITS_DEFINITION {
-            return self.defined.contains_key(resource);
-        }
-        digest.sources.lines().all(|source| self.given.contains(source))
+        let is_given =
+            |source| if source == ITS_DEFINITION { self.defines(resource) } else { self.given.contains(source) };
+        digest.sources.lines().all(is_given)
+    }
+
+    /// Adds a source to the given ones.
+    pub(crate) fn give(&mut self, source: String) {
+        self.given.insert(source);
     }
 
     /// Returns the edits of a resource.
@@ -270,6 +284,14 @@ impl Baseline {
         self.postponed.insert(resource.to_owned());
     }
 
+    /// Makes a property of a resource that this start removes an edit of the start that puts the resource back.
+    pub fn mark(&mut self, resource: &str, property: &str) {
+        if self.earlier.contains_key(resource) {
+            let digest = Digest { value: PENDING.to_owned(), sources: ITS_DEFINITION.into() };
+            self.marks.entry(resource.to_owned()).or_default().insert(property.to_owned(), digest);
+        }
+    }
+
     /// Stores the digests of the new resources, and makes those of the edits pending. Call this before the first change.
     /// `further` has other properties that this start changes, each with its resource.
     pub async fn begin(&mut self, log: &LogClient, further: &[(String, String)]) -> Result<(), ServiceError> {
@@ -313,13 +335,14 @@ impl Baseline {
                     digests.insert(property.clone(), Digest { value: PENDING.to_owned(), sources });
                 }
             }
+            digests.extend(self.marks.get(resource).cloned().unwrap_or_default());
             all.insert(resource.clone(), digests);
         }
         all
     }
 
-    /// Returns the digests to store after the last change. A removed resource keeps an entry without any, so that
-    /// putting it back is an edit.
+    /// Returns the digests to store after the last change. A removed resource keeps an entry without its
+    /// definition, so that putting it back is an edit.
     fn finished(&self) -> BTreeMap<String, Digests> {
         let mut all = BTreeMap::new();
         for resource in self.resources() {
@@ -330,7 +353,7 @@ impl Baseline {
                 UpdateScope::Everything if defined.is_some() => digests.clear(),
                 _ => digests.retain(|_, digest| !self.is_given(resource, digest)),
             }
-            digests.extend(defined.unwrap_or_default());
+            digests.extend(defined.or_else(|| self.marks.get(resource).cloned()).unwrap_or_default());
             all.insert(resource.clone(), digests);
         }
         all
@@ -395,6 +418,7 @@ mod tests {
             defined: [("r".to_owned(), definition)].into(),
             given: [source.to_owned()].into(),
             postponed: BTreeSet::new(),
+            marks: BTreeMap::new(),
         }
     }
 

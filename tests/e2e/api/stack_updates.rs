@@ -190,6 +190,74 @@ async fn an_edit_undoes_no_revocation() {
     }
 }
 
+/// Returns the role `app`, with the inline policy `keys` if `has_policy`.
+fn app_role(has_policy: bool) -> Value {
+    let trust =
+        json!({ "Effect": "Allow", "Action": "sts:AssumeRole", "Principal": { "Service": "lambda.amazonaws.com" } });
+    let document = json!({ "Statement": { "Effect": "Allow", "Action": "kms:*", "Resource": "*" } });
+    let policies = Vec::from_iter(has_policy.then(|| json!({ "PolicyName": "keys", "PolicyDocument": document })));
+    let properties =
+        json!({ "RoleName": "app", "AssumeRolePolicyDocument": { "Statement": trust }, "Policies": policies });
+    json!({ "Type": "AWS::IAM::Role", "DeletionPolicy": "Retain", "Properties": properties })
+}
+
+/// Calls an IAM action on the role `app`, and returns the response.
+async fn call_on_app(dev: &Dev, action: &str) -> String {
+    let request = RawRequest::sts(format!("Version=2010-05-08&RoleName=app&Action={action}"));
+    let response = request.send(&dev.ready.endpoint).await.unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
+    response.text()
+}
+
+/// Catches a removed policy that stays because an unrelated file is dropped at the same start, and a policy that goes
+/// because its own file is dropped.
+#[tokio::test]
+async fn a_policy_follows_the_stack_that_gave_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let other = dir.path().join("other.yaml").display().to_string();
+    let guard = "Resources: {P: {Type: AWS::IAM::Policy, Properties: {PolicyName: guard, Roles: [app], PolicyDocument: \
+        {Statement: {Effect: Deny, Action: '*', Resource: '*'}}}}}";
+    std::fs::write(&other, guard).unwrap();
+    let template = |has_policy| json!({ "Resources": { "Role": app_role(has_policy) } }).to_string();
+    stop(start_with(dir.path(), &template(true), &["--seed-file", &other]).await).await;
+
+    let dev = start_with(dir.path(), &template(false), &[]).await;
+    let policies = call_on_app(&dev, "ListRolePolicies").await;
+    assert!(policies.contains(">guard<") && !policies.contains(">keys<"), "{policies}");
+}
+
+/// Catches a revocation that is undone when its key or role leaves the template and returns, and a deletion that an edit
+/// of `Enabled` cancels.
+#[tokio::test]
+async fn putting_back_undoes_no_revocation() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = json!({ "Type": "AWS::KMS::Key" });
+    let retained = json!({ "Type": "AWS::KMS::Key", "DeletionPolicy": "Retain" });
+    let mut template =
+        json!({ "Resources": { "Role": app_role(true), "Kept": retained, "Off": key, "Doomed": key, "Edited": key } });
+    let dev = start_with(dir.path(), &template.to_string(), &[]).await;
+    let revocations = [
+        ("Kept", "DisableKey", "Disabled"),
+        ("Off", "DisableKey", "Disabled"),
+        ("Doomed", "ScheduleKeyDeletion", "PendingDeletion"),
+        ("Edited", "ScheduleKeyDeletion", "PendingDeletion"),
+    ];
+    let id = |dev: &Dev, name: &str| json!({ "KeyId": dev.ready.stacks[0]["resources"][name]["id"] });
+    for (name, operation, _) in revocations {
+        kms(&dev, operation, id(&dev, name)).await;
+    }
+    call_on_app(&dev, "DeleteRolePolicy&PolicyName=keys").await;
+    stop(dev).await;
+    stop(start_with(dir.path(), &json!({ "Resources": { "Edited": key } }).to_string(), &[]).await).await;
+
+    template["Resources"]["Edited"]["Properties"] = json!({ "Enabled": false });
+    let dev = start_with(dir.path(), &template.to_string(), &[]).await;
+    for (name, _, state) in revocations {
+        assert_eq!(kms(&dev, "DescribeKey", id(&dev, name)).await["KeyMetadata"]["KeyState"], state, "{name}");
+    }
+    assert!(!call_on_app(&dev, "ListRolePolicies").await.contains(">keys<"));
+}
+
 /// Catches a key that stays usable after it has left its list, that cannot be put back, or that is disabled because its
 /// list is empty or not given.
 #[tokio::test]

@@ -311,6 +311,9 @@ fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, invento
     });
     let grants = exported.grants.iter().flatten().map(|grant| grant_of(grant, place.key.account));
     key.grants = grants.map(|grant| (grant.id, grant)).collect();
+    for id in key.grants.keys() {
+        inventory.report.give_grant(at, place.arn(), *id);
+    }
 
     let family = exported.key_metadata.as_ref().and_then(|metadata| metadata.multi_region_configuration.as_ref());
     if key.primary_region.is_none() {

@@ -42,6 +42,11 @@ pub(super) fn build(inventory: &mut Inventory, others: &[(Position, Identity)]) 
         }
         builder.complete_policies(&name, &mut holder);
 
+        // A template's group does not show which stack has given it a policy.
+        if !holder.groups.keys().any(|group| template_holders.contains_key(group)) {
+            builder.report.add_givers(holder.givers(&holders[&name], |definition| definition.stack));
+        }
+
         if !holder.is_created(&name) {
             for (definition, policy) in holder.detached(|definition| builder.report.position(definition)) {
                 builder.report.note(definition, Note::DetachedPolicy(policy));

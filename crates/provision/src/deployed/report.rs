@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use keyrum_control::failover::{GapCause, GapKind, Note, UnknownValue};
-use keyrum_types::{account_of, escape_for_terminal};
+use keyrum_types::{GrantId, account_of, escape_for_terminal, hex};
 
-use crate::catalog::{Catalog, LoadedResource, LoadedStack, StackFormat};
+use crate::catalog::{Catalog, Giver, LoadedResource, LoadedStack, StackFormat};
 use crate::position::Position;
 use crate::skip::{Kept, Part, Skip};
 use crate::target::Target;
@@ -69,6 +69,15 @@ impl Report {
             at: self.position(definition),
         };
         self.catalog.stacks[definition.stack].resources.insert(definition.address.clone(), resource);
+    }
+
+    pub(super) fn add_givers(&mut self, givers: impl IntoIterator<Item = Giver>) {
+        self.catalog.givers.extend(givers);
+    }
+
+    /// Records that a resource gives a grant to the key with an ARN.
+    pub(super) fn give_grant(&mut self, definition: &Definition, key: String, id: GrantId) {
+        self.add_givers([Giver { stack: definition.stack, owner: key, part: Part::Grant(Some(hex(&id.0))) }]);
     }
 
     /// Records that a resource is not loaded, or not as it is in AWS. The reason of a gap follows the address.

@@ -15,7 +15,7 @@ use super::canonical_name::{CanonicalName, has_generated_id, id_of};
 use super::provenance::{PartKind, Provenance, companion, companion_of, is_removed, is_unread};
 use super::regions::Regions;
 use super::unknown_parts::UnknownParts;
-use crate::catalog::RootStack;
+use crate::catalog::{Catalog, Giver, RootStack};
 use crate::description::{Description, KeySource, WantedKey, WantedState};
 use crate::skip::Part;
 
@@ -23,6 +23,10 @@ pub(super) const DESCRIPTION: &str = "description";
 pub(super) const KEY_POLICY: &str = "key policy";
 pub(super) const ROTATION: &str = "automatic rotation";
 pub(super) const KEY_STATE: &str = "key state";
+/// Set only if the files show that AWS is about to delete the key.
+pub(super) const DELETION: &str = "deletion";
+/// Marks a key that an update has disabled, because it was removed from its file.
+pub(super) const REMOVAL: &str = "removal";
 /// Pending while an update keeps a key disabled. No file sets it.
 pub(super) const SUSPENSION: &str = "suspension";
 pub(super) const TARGET: &str = "target";
@@ -46,8 +50,7 @@ pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: Upda
     let mut given = BTreeSet::from_iter(readable.map(|stack| {
         if stack.name == stack.root_stack.0 { stack_source(&stack.root_stack) } else { companion_of(stack) }
     }));
-    // Any stack can give a policy or a grant to another's resource.
-    let all_stacks = Vec::from_iter(given.iter().map(String::as_str)).join("\n");
+    let sources = PartSources::new(catalog, given.clone());
     given.extend(description.key_lists.iter().filter(|list| list.is_traceable).map(|list| list.name.clone()));
 
     // A nested stack that its parent no longer has counts as given, and as empty.
@@ -55,7 +58,7 @@ pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: Upda
     let companions = recorded.iter().flat_map(|entry| Provenance::of(entry).companions);
     given.extend(companions.filter(|companion| is_removed(companion, catalog)));
 
-    let defined = definitions(description, &all_stacks);
+    let defined = definitions(description, &sources);
     let mut baseline = Baseline::read(regions.home_state(), defined, given, scope);
     for entry in recorded.iter().filter(|entry| catalog.may_have(entry)) {
         let resource = CanonicalName::of_arn(&entry.arn);
@@ -66,7 +69,7 @@ pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: Upda
     for (resource, parts) in UnknownParts::of(catalog).iter() {
         baseline.keep(resource.as_str(), |property, is_defined| match property {
             KEY_POLICY => parts.has(&Part::KeyPolicy),
-            KEY_STATE => parts.has(&Part::KeyState),
+            KEY_STATE | DELETION | REMOVAL => parts.has(&Part::KeyState),
             TRUST_POLICY => parts.has(&Part::TrustPolicy),
             BOUNDARY => parts.has(&Part::Boundary),
             _ => !is_defined && parts.covers(property),
@@ -75,8 +78,34 @@ pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: Upda
     baseline
 }
 
+/// The sources of the policies and grants: the stacks that give them.
+struct PartSources {
+    known: BTreeMap<(CanonicalName, Part), BTreeSet<String>>,
+    /// The sources of a part whose givers are unknown.
+    all_stacks: BTreeSet<String>,
+}
+
+impl PartSources {
+    fn new(catalog: &Catalog, all_stacks: BTreeSet<String>) -> Self {
+        let mut known = BTreeMap::<_, BTreeSet<_>>::new();
+        for Giver { stack, owner, part } in &catalog.givers {
+            let stack = &catalog.stacks[*stack];
+            let sources = known.entry((CanonicalName::of_arn(owner), part.clone())).or_default();
+            sources.insert(stack_source(&stack.root_stack));
+            sources.extend((stack.name != stack.root_stack.0).then(|| companion_of(stack)));
+        }
+        Self { known, all_stacks }
+    }
+
+    /// Returns the sources of a part, one on each line. Files that do not define its owner remove nothing from it.
+    fn of(&self, owner: CanonicalName, part: Part) -> String {
+        let stacks = self.known.get(&(owner, part)).unwrap_or(&self.all_stacks);
+        Vec::from_iter(stacks.iter().map(String::as_str).chain([ITS_DEFINITION])).join("\n")
+    }
+}
+
 /// Returns the definition of each key, alias and identity of the files.
-fn definitions(description: &Description, all_stacks: &str) -> BTreeMap<String, Definition> {
+fn definitions(description: &Description, sources: &PartSources) -> BTreeMap<String, Definition> {
     let resources = description.catalog.resources();
     let stacks =
         BTreeMap::from_iter(resources.map(|(stack, _, it)| (CanonicalName::of_arn(&it.arn), &stack.root_stack)));
@@ -100,7 +129,7 @@ fn definitions(description: &Description, all_stacks: &str) -> BTreeMap<String, 
         let list = lists.get(&(seed.region.clone(), *key)).copied();
         if *source != KeySource::Assumed {
             let name = CanonicalName::of_arn(&key_arn(region, key.account, key.id));
-            define(name, list, &|definition| define_key(wanted_key, seed, all_stacks, definition));
+            define(name, list, &|definition| define_key(wanted_key, seed, sources, definition));
         }
         for alias in seed.aliases_in(region) {
             let name = CanonicalName::of_arn(&alias_arn(region, key.account, alias));
@@ -108,30 +137,35 @@ fn definitions(description: &Description, all_stacks: &str) -> BTreeMap<String, 
         }
     }
     for (_, identity) in &description.identities {
-        define(CanonicalName::of_identity(identity), None, &|it| define_identity(identity, all_stacks, it));
+        define(CanonicalName::of_identity(identity), None, &|it| define_identity(identity, sources, it));
     }
     definitions
 }
 
 /// Sets the properties of a key in one Region. Its material is none of them, because it is secret and never changes.
-fn define_key(wanted_key: &WantedKey, seed: &KeySeed, all_stacks: &str, definition: &mut Definition) {
+fn define_key(wanted_key: &WantedKey, seed: &KeySeed, sources: &PartSources, definition: &mut Definition) {
     let settings = seed.settings_in(&wanted_key.region);
     definition.set(DESCRIPTION, &settings.description);
     definition.set_policy(KEY_POLICY, wanted_key.policy.as_deref().unwrap_or_default());
     definition.set(ROTATION, seed.rotation.map_or_default(|rotation| rotation.period.days().to_string()));
     definition.set(KEY_STATE, (wanted_key.state == WantedState::Enabled).to_string());
+    if wanted_key.state == WantedState::PendingDeletion {
+        definition.set(DELETION, "");
+    }
     for (name, value) in &settings.tags {
         definition.set(PartKind::Tag.part(name), value);
     }
 
-    definition.continue_with(all_stacks);
+    let arn = key_arn(&wanted_key.region, wanted_key.key.account, wanted_key.key.id);
     for grant in &wanted_key.grants {
+        let id = hex(&grant.id.0);
+        definition.continue_with(&sources.of(CanonicalName::of_arn(&arn), Part::Grant(Some(id.clone()))));
         let terms = serde_json::to_string(&grant.terms).expect("a grant has only text keys");
-        definition.set(PartKind::Grant.part(&hex(&grant.id.0)), terms);
+        definition.set(PartKind::Grant.part(&id), terms);
     }
 }
 
-fn define_identity(identity: &Identity, all_stacks: &str, definition: &mut Definition) {
+fn define_identity(identity: &Identity, sources: &PartSources, definition: &mut Definition) {
     // A generated ID follows the path and the stack's name, whose change replaces nothing.
     definition.set(UNIQUE_ID, id_of(identity).filter(|_| !has_generated_id(identity)).unwrap_or_default());
     match identity {
@@ -161,11 +195,13 @@ fn define_identity(identity: &Identity, all_stacks: &str, definition: &mut Defin
         definition.set(PartKind::Tag.part(name), value);
     }
 
-    definition.continue_with(all_stacks);
+    let sources_of = |part| sources.of(CanonicalName::of_identity(identity), part);
     for (name, document) in policies {
+        definition.continue_with(&sources_of(Part::InlinePolicy(Some(name.clone()))));
         definition.set_policy(PartKind::InlinePolicy.part(name), document.text());
     }
     for arn in &iam.attached {
+        definition.continue_with(&sources_of(Part::AttachedPolicy(Some(arn.clone()))));
         definition.set(PartKind::AttachedPolicy.part(arn), "");
     }
 }

@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{default_policy, normalize_policy};
-use keyrum_service::baseline::{DEFINITION, Edits, UpdateScope};
+use keyrum_service::baseline::{Edits, UpdateScope};
 use keyrum_service::{CUSTOM_MATERIAL_TAG, KeySeed};
 use keyrum_state::command::{SeedKeySettings, SeededGrant};
 use keyrum_state::{Key, KeyRef, State};
 use keyrum_types::{AliasName, KeyState, MultiRegionRole, Origin, hex};
 
 use super::difference::Differences;
-use super::edits::{DESCRIPTION, KEY_POLICY, KEY_STATE, ROTATION, ReplacedIds, SUSPENSION};
+use super::edits::{DELETION, DESCRIPTION, KEY_POLICY, KEY_STATE, REMOVAL, ROTATION, ReplacedIds, SUSPENSION};
 use super::identity_update::ChangedIds;
 use super::provenance::PartKind;
 use super::unknown_parts::PartsOfResource;
@@ -135,8 +135,8 @@ impl Comparison<'_> {
         // An update deletes nothing, so it only disables a key that AWS is about to delete, or that has lost its material.
         let should_be_enabled = wanted == WantedState::Enabled;
 
-        // The key was disabled when it was removed from its file.
-        let is_put_back = self.edits.has(DEFINITION);
+        // Putting a key back undoes only what its removal has done.
+        let is_put_back = self.edits.has(REMOVAL) && self.existing.state == KeyState::Disabled;
         if is_put_back {
             update.differences.edits.add(KEY_STATE);
         }
@@ -154,10 +154,11 @@ impl Comparison<'_> {
         match self.existing.state {
             KeyState::PendingDeletion | KeyState::PendingReplicaDeletion if wanted == WantedState::PendingDeletion => {}
             KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => {
-                if update
-                    .differences
-                    .note(KEY_STATE, format!("the key is pending deletion, although the {noun} has it"))
-                {
+                // Enabling or disabling a key in its file cancels no deletion that the API has scheduled.
+                let text = format!("the key is pending deletion, although the {noun} has it");
+                if update.differences.note(DELETION, text.clone()) {
+                    // The key state is a second step, which the next start must finish if this one is interrupted.
+                    update.differences.resolved.push((KEY_STATE.to_owned(), text));
                     update.cancels_deletion = true;
                     update.settings.is_enabled = Some(should_be_enabled);
                 }

@@ -14,7 +14,7 @@ use keyrum_types::{AccountId, AliasName, KeyState, Region, UnixMillis, key_arn};
 
 use super::canonical_name::CanonicalName;
 use super::difference::{Differences, Notice, label};
-use super::edits::TARGET;
+use super::edits::{REMOVAL, SUSPENSION, TARGET};
 use super::regions::{Existing, Regions};
 use crate::catalog::Catalog;
 use crate::description::KeyList;
@@ -78,6 +78,10 @@ pub(super) fn plan(
 
         // For a leftover that is left or kept, the cluster stays as it is and nothing can fail.
         let is_removed = keep_reason.is_none() && differences.edits.applies(DEFINITION);
+        let is_interrupted = differences.edits.contains(SUSPENSION) || differences.edits.contains(REMOVAL);
+        if is_removed && matches!(existing, Existing::Key(_, key) if key.state == KeyState::Enabled || is_interrupted) {
+            baseline.mark(resource.as_str(), REMOVAL);
+        }
         if is_removed && let Err(cause) = removals.add(&arn, existing, identities) {
             differences.remarks.push(format!("it is no longer in the {noun}, but cannot be removed: {cause}"));
             baseline.postpone(resource.as_str());

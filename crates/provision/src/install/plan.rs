@@ -371,8 +371,8 @@ impl<'d> Planner<'d, '_> {
 
             let arn = alias_arn(region, key.account, alias);
             let mut differences = self.differences_of(&arn);
-            let is_new = target.is_none() && !differences.edits.are_known() && comparison.edits.are_known();
-            if is_new || differences.edits.has(DEFINITION) {
+            let is_new = !differences.edits.are_known() && comparison.edits.are_known();
+            if target.is_none() && (is_new || differences.edits.has(DEFINITION)) {
                 differences.edits.add(TARGET);
             }
 

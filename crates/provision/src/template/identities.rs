@@ -334,6 +334,8 @@ impl Translation<'_> {
     fn build_principals(&mut self) -> Identities {
         let mut principals = Vec::new();
         for (name, holder) in flatten(&self.holders, CopyNames::Shortened) {
+            self.report.catalog.givers.extend(holder.givers(&self.holders[&name], |definition| definition.stack));
+
             // Record the lines of the inline policies under their final names.
             for (policy, InlinePolicy { definition, .. }) in &holder.inline {
                 self.report.add_policy(&holder.arn, Some(policy), definition.lines.clone());

@@ -311,8 +311,8 @@ pub enum IdentityAction {
         replace: bool,
     },
     /// Applies a file at a start: creates what is new and, with `applies_edits`, applies what has changed in the file
-    /// since the last start. `file_name` lacks the directory, and `node` is set by a node that is started on its own.
-    Load { identities: IdentitiesForm, file_name: String, node: Option<String>, applies_edits: bool },
+    /// since the last start. `file` is its path. A node that is started on its own omits the directory, and sets `node`.
+    Load { identities: IdentitiesForm, file: String, node: Option<String>, applies_edits: bool },
     /// Deletes an identity. The name can also be the organization's ID.
     Delete { name: String },
     /// Generates an access key for a user, or for an account's root user.
@@ -393,9 +393,9 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             response.applied = Some(summary_of(&report));
             report.changed()
         }
-        IdentityAction::Load { identities, file_name, node, applies_edits } => {
+        IdentityAction::Load { identities, file, node, applies_edits } => {
             let (plan, organization) = plan_for(service, &identities)?;
-            let start = IdentityFileStart { file_name: &file_name, node: node.as_deref(), applies_edits };
+            let start = IdentityFileStart { file: &file, node: node.as_deref(), applies_edits };
             let report = Box::pin(service.identities().load_identities(&plan, organization.as_ref(), &start)).await?;
             response.applied = Some(summary_of(&report));
             report.changed()

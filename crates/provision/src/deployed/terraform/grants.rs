@@ -63,6 +63,7 @@ impl Context<'_> {
             // An export shows the real issuer.
             let issuer = key.grants.get(&id).map_or(place.key.account, |exported| exported.issuer);
             key.grants.insert(id, SeededGrant { id, issuer, terms });
+            inventory.report.give_grant(&self.definition(instance), place.arn(), id);
         }
     }
 

@@ -8,7 +8,7 @@ use keyrum_state::{Identity, IdentityName, SESSION_SECONDS_MIN, State, StoredPol
 use keyrum_types::AccountId;
 
 use super::{AccessKeyPlan, PlannedIdentity, organization};
-use crate::baseline::{Baseline, DEFINITION, Definition, Edits, UpdateScope};
+use crate::baseline::{Baseline, DEFINITION, Definition, Edits, ITS_DEFINITION, UpdateScope};
 use crate::identities::{IdentityError, IdentityManager, NewAccessKey};
 
 const ALIAS: &str = "alias";
@@ -23,8 +23,11 @@ const POLICY_PREFIX: &str = "policy ";
 const OWNER: &str = "owner";
 pub(super) const ACTIVE: &str = "active";
 const SECRET: &str = "secret";
-/// Pending while a disabled access key moves to another owner. No file sets it.
-const DISABLED: &str = "disabled";
+/// Pending while a disabled access key moves to another owner, or is out of the file. No file sets it.
+pub(super) const DISABLED: &str = "disabled";
+
+/// The start of an access key's name in the baseline.
+pub(super) const KEY_PREFIX: &str = "declared access key ";
 
 /// Returns the name in the baseline of an identity that an identity file declares.
 pub fn declared_resource(name: &IdentityName) -> String {
@@ -32,7 +35,7 @@ pub fn declared_resource(name: &IdentityName) -> String {
         IdentityName::Account(account) => format!("declared {account}"),
         IdentityName::User(account, name) => format!("declared {account}:user/{name}"),
         IdentityName::Role(account, name) => format!("declared {account}:role/{name}"),
-        IdentityName::AccessKey(id) => format!("declared access key {id}"),
+        IdentityName::AccessKey(id) => format!("{KEY_PREFIX}{id}"),
         // A Terraform state's organization has this name too, so that either can take over from the other.
         IdentityName::Organization => "organization".to_owned(),
         // No file declares these.
@@ -135,11 +138,13 @@ impl IdentityManager {
             for key in planned.access_keys() {
                 let mut definition = Definition::new(sources);
                 definition.set(OWNER, &resource);
-                definition.set(ACTIVE, key.active.to_string());
                 // Only a MAC of the secret is hashed, so that nobody without the domain key can test a guess.
                 if let Some(secret) = &key.secret {
                     definition.set(SECRET, token_key.issue(&[b"baseline", key.id.as_bytes(), secret.as_bytes()], &[]));
                 }
+                // This digest outlasts a removal, so that putting a key back does not count as enabling it.
+                definition.continue_with(ITS_DEFINITION);
+                definition.set(ACTIVE, key.active.to_string());
                 definitions.insert(key_resource(&key.id), definition);
             }
             definitions.insert(resource, define(planned, sources));

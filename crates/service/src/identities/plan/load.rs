@@ -7,12 +7,13 @@
 //! edits only if its own copy has changed since its own last start.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use futures_util::future::join_all;
 use keyrum_state::{Command, Feature, Identity, IdentityName, Organization, Refusal, State, apply_command, command};
 use keyrum_types::UnixMillis;
 
-use super::edits::{ACTIVE, IdentityEdit, TRUST, declared_resource, key_resource, takes_key};
+use super::edits::{ACTIVE, DISABLED, IdentityEdit, KEY_PREFIX, TRUST, declared_resource, key_resource, takes_key};
 use super::{
     AccountPlan, ApplyOutcome, IdentityReport, PlannedIdentity, check_accounts, in_creation_order, try_plan,
     was_deleted,
@@ -25,13 +26,16 @@ use crate::request::policy_errors::PolicyTexts;
 /// The source of the access keys that an identity had, but its file lacked, when its baseline was first stored.
 const UNKNOWN_SOURCE: &str = "an unknown source";
 
+/// The start of an identity file's name as a source.
+const SOURCE_PREFIX: &str = "the identities file ";
+
 /// The property of a standalone node that stands for its whole file.
 const FILE: &str = "file";
 
 /// Who starts with an identity file.
 pub struct IdentityFileStart<'a> {
-    /// The file's name without its directory, which differs between hosts and releases.
-    pub file_name: &'a str,
+    /// The file's absolute path. A standalone node omits the directory, which differs between hosts.
+    pub file: &'a str,
     /// The node, if it is started on its own.
     pub node: Option<&'a str>,
     /// Whether to apply the file's edits, and not only create what is new.
@@ -60,12 +64,13 @@ impl IdentityManager {
         let state = self.log.latest_identities().await?;
 
         let all = in_creation_order(plan, organization);
-        let source = format!("the identities file {}", start.file_name);
+        let source = format!("{SOURCE_PREFIX}{}", start.file.replace('\n', " "));
         let mut defined = self.definitions(&all, &source);
         let (mut of_node, is_current) = node_baseline(&state, start.node, &defined);
         let scope = if start.applies_edits && is_current { UpdateScope::Edits } else { UpdateScope::Nothing };
         defined.extend(keys_of_unknown_source(&state, &all, &defined));
         let mut baseline = Baseline::read(&state, defined, [source.clone()].into(), scope);
+        take_over_moved_files(&mut baseline, &all, &source);
 
         let mut notes = Vec::new();
         let changes = match self.find_changes(&state, &all, &mut baseline, &mut notes) {
@@ -88,7 +93,7 @@ impl IdentityManager {
         let state = self.log.latest_identities().await?;
         self.awaits_file.send_replace(false);
         report.notes.extend(notes);
-        report.notes.extend(undeclared_notes(&state, self.definitions(&all, &source), &source));
+        report.notes.extend(undeclared_notes(&state, self.definitions(&all, &source)));
         Ok(report)
     }
 
@@ -265,6 +270,41 @@ fn try_command(trial: &mut State, command: &Command) -> Result<(), IdentityError
     result.map(drop).map_err(|refusal| IdentityError::PlanRejected(PolicyTexts::of(command).locate(refusal)))
 }
 
+/// Gives `baseline` each earlier file that may have moved to `source`: it had the same name, and one of the same users,
+/// roles or access keys. It may be another file all the same, so only its access keys are deleted. A user or role cannot
+/// be put back with its unique ID, which a key policy may need.
+fn take_over_moved_files(baseline: &mut Baseline, all: &[PlannedIdentity<'_>], source: &str) {
+    let name_of = |source: &str| Some(Path::new(source.strip_prefix(SOURCE_PREFIX)?).file_name()?.to_owned());
+    let members = all.iter().filter(|it| matches!(it, PlannedIdentity::User(..) | PlannedIdentity::Role(..)));
+    let keys = all.iter().flat_map(PlannedIdentity::access_keys).map(|key| key_resource(&key.id));
+    let resources = members.map(|member| declared_resource(&member.name())).chain(keys);
+
+    let earlier = resources.filter_map(|resource| baseline.earlier_sources(&resource).map(str::to_owned));
+    let moved = BTreeSet::from_iter(earlier.filter(|it| it != source && name_of(it) == name_of(source)));
+    let kept = baseline.undefined().filter(|(it, file)| moved.contains(*file) && !it.starts_with(KEY_PREFIX));
+    for resource in Vec::from_iter(kept.map(|(resource, _)| resource.to_owned())) {
+        baseline.postpone(&resource);
+    }
+    for file in moved {
+        baseline.give(file);
+    }
+}
+
+/// Keeps an access key that the API has disabled or deleted from working again if it leaves the file, and is put back.
+fn remember_revoked_keys(state: &State, baseline: &mut Baseline) {
+    let ids = baseline.undefined().filter_map(|(resource, _)| resource.strip_prefix(KEY_PREFIX).map(str::to_owned));
+    for id in Vec::from_iter(ids) {
+        let resource = key_resource(&id);
+        match state.access_key(&id) {
+            None => baseline.postpone(&resource),
+            Some((key, ..)) if !key.active && baseline.edits(&resource).has(DEFINITION) => {
+                baseline.mark(&resource, DISABLED);
+            }
+            Some(_) => {}
+        }
+    }
+}
+
 /// Adds the access keys and identities that were removed from the file to `changes`, and takes them out of `trial`.
 fn find_removals(
     trial: &mut State,
@@ -273,6 +313,7 @@ fn find_removals(
     notes: &mut Vec<String>,
 ) -> Result<(), IdentityError> {
     let state = trial.clone();
+    remember_revoked_keys(&state, baseline);
     let mut removed = Vec::new();
     for identity in state.identities().map(|record| &record.identity) {
         let name = identity.name();
@@ -344,16 +385,18 @@ fn keys_of_unknown_source(
     resources.map(|resource| (resource, definition.clone())).collect()
 }
 
-/// Returns a note for each identity and access key that exists, and that only an earlier file has declared.
-fn undeclared_notes(state: &State, defined: BTreeMap<String, Definition>, source: &str) -> Vec<String> {
+/// Returns a note for each identity and access key that only an earlier file has declared, and for each further access
+/// key of a declared identity, which `identity apply` may have created from an earlier version of the file.
+fn undeclared_notes(state: &State, defined: BTreeMap<String, Definition>) -> Vec<String> {
     let baseline = Baseline::read(state, defined, BTreeSet::new(), UpdateScope::Nothing);
     let mut notes = Vec::new();
     for identity in state.identities().map(|record| &record.identity) {
         let name = identity.name();
         let resource = declared_resource(&name);
+        let is_of_file = baseline.earlier_sources(&resource).is_some_and(|it| it.starts_with(SOURCE_PREFIX));
         let argument = match identity {
             // Another source may be a Terraform state, whose summary covers it.
-            Identity::Organization(it) if baseline.earlier_sources(&resource) == Some(source) => Some(it.id.clone()),
+            Identity::Organization(it) if is_of_file => Some(it.id.clone()),
             Identity::Account(account) => Some(account.account.to_string()),
             Identity::User(user) => Some(format!("{}:user/{}", user.account, user.name)),
             Identity::Role(role) => Some(format!("{}:role/{}", role.account, role.name)),
@@ -365,7 +408,9 @@ fn undeclared_notes(state: &State, defined: BTreeMap<String, Definition>, source
         }
 
         let ids = identity.access_keys().iter().map(|key| &key.id);
-        notes.extend(ids.filter(|id| baseline.is_undefined(&key_resource(id))).map(|id| {
+        let is_undeclared =
+            |key: &str| baseline.is_undefined(key) || baseline.defines(&resource) && !baseline.defines(key);
+        notes.extend(ids.filter(|id| is_undeclared(&key_resource(id))).map(|id| {
             format!(
                 "the access key {id} of {name} is not in the file; add its ID there, or run `keyrum identity \
                  delete-access-key {id}`"

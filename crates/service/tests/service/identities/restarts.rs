@@ -8,7 +8,7 @@ use super::*;
 const NEW_KEY: &str = "AKIANEW0000000000001";
 const ALLOW_KMS: &str = r#"{"Statement":{"Effect":"Allow","Action":"kms:*","Resource":"*"}}"#;
 
-const START: IdentityFileStart<'_> = IdentityFileStart { file_name: "a.toml", node: None, applies_edits: true };
+const START: IdentityFileStart<'_> = IdentityFileStart { file: "/a/a.toml", node: None, applies_edits: true };
 
 impl Fixture {
     async fn start(&self, plan: &[AccountPlan], start: IdentityFileStart<'_>) -> IdentityReport {
@@ -118,12 +118,66 @@ async fn an_edit_waits_for_a_start_that_may_apply_it() {
     let fixture = Fixture::new().await;
     fixture.start(&plan(), START).await;
 
-    fixture.start(&[], IdentityFileStart { file_name: "b.toml", ..START }).await;
+    fixture.start(&[], IdentityFileStart { file: "/a/b.toml", ..START }).await;
     let report = fixture.start(&edited_plan(), IdentityFileStart { applies_edits: false, ..START }).await;
     assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY), report.notes.len()), (Some(true), None, 2));
 
     fixture.start(&edited_plan(), START).await;
     assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY)), (None, Some(true)));
+    fixture.shutdown().await;
+}
+
+/// Catches a file of the same name that deletes another's users, and a moved file whose removed access keys still work.
+#[tokio::test(start_paused = true)]
+async fn a_file_in_another_directory_deletes_no_user() {
+    let fixture = Fixture::new().await;
+    fixture.start(&plan(), START).await;
+    let users = || ["ada", "bob"].map(|name| fixture.user(name).unwrap().id);
+    let ids = users();
+
+    let mut other = plan();
+    other[0].users = vec![user("eve", "AKIAEVE0000000000001")];
+    other[0].roles.clear();
+    fixture.start(&other, IdentityFileStart { file: "/other/a.toml", ..START }).await;
+    assert_eq!((users(), fixture.is_active(ADA)), (ids.clone(), Some(true)));
+
+    fixture.start(&edited_plan(), IdentityFileStart { file: "/moved/a.toml", ..START }).await;
+    assert_eq!((users(), fixture.is_active(ADA), fixture.is_active(NEW_KEY)), (ids, None, Some(true)));
+    fixture.shutdown().await;
+}
+
+/// Catches a disabled or deleted access key that works again after it has left the file, and was put back.
+#[tokio::test(start_paused = true)]
+async fn putting_a_key_back_undoes_no_revocation() {
+    let fixture = Fixture::new().await;
+    let identities = fixture.service.identities();
+    fixture.start(&plan(), START).await;
+
+    identities.set_access_key_active(ADA, false).await.unwrap();
+    for plan in [edited_plan(), edited_plan(), plan()] {
+        fixture.start(&plan, START).await;
+    }
+    assert_eq!(fixture.is_active(ADA), Some(false));
+
+    identities.delete_access_key(ADA).await.unwrap();
+    for plan in [edited_plan(), plan()] {
+        fixture.start(&plan, START).await;
+    }
+    assert_eq!(fixture.is_active(ADA), None);
+    fixture.shutdown().await;
+}
+
+/// Catches a start that hides an access key which `identity apply` has created, and which has left the file since.
+#[tokio::test(start_paused = true)]
+async fn an_applied_key_that_left_the_file_is_listed() {
+    let fixture = Fixture::new().await;
+    fixture.start(&plan(), START).await;
+    let mut with_key = plan();
+    with_key[0].users[0].access_keys.append(&mut user("ada", NEW_KEY).access_keys);
+    fixture.apply(&with_key, REPLACE).await;
+
+    let notes = fixture.start(&plan(), START).await.notes;
+    assert!(notes.concat().contains(&format!("delete-access-key {NEW_KEY}")), "{notes:?}");
     fixture.shutdown().await;
 }
 
