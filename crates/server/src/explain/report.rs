@@ -79,10 +79,18 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
         DeniedReason::NoCaller | DeniedReason::RegionOnly => None,
     });
 
+    // A target's ID alone does not tell the reader which file to edit.
+    let reason = match (&evidence.denied, &policy) {
+        (Some(reason @ DeniedReason::NoServiceControlPolicy { .. }), Some(policy)) => {
+            format!("{reason}; see the {policy}")
+        }
+        (reason, _) => reason.as_ref().map_or_default(ToString::to_string),
+    };
+
     Denial {
         action: Some(qualified_action(evidence)),
         resource: Some(evidence.resource.clone()),
-        reason: evidence.denied.as_ref().map_or_default(ToString::to_string),
+        reason,
         policy,
         statement: deny.as_ref().map(|deny| deny.number),
         sid: deny.and_then(|deny| deny.sid.as_str().map(str::to_owned)),
