@@ -38,8 +38,9 @@ pub struct Deployment {
     #[serde(deserialize_with = "regions")]
     pub regions: Vec<Region>,
     /// Create the keys, aliases, roles, users and policies of a CloudFormation or SAM template, a cdk.out directory, a
-    /// Terraform state or plan, an account's export, or a seed file of Keyrum or local-kms. To choose a
-    /// stack name or Region, write STACK=FILE, @REGION=FILE or STACK@REGION=FILE. May be repeated
+    /// Terraform state or plan, an account's export, or a seed file of Keyrum or local-kms. A restart applies the
+    /// file's edits. To choose a stack name or Region, write STACK=FILE, @REGION=FILE or STACK@REGION=FILE. May be
+    /// repeated
     #[arg(long = "seed-file", value_name = "FILE", help_heading = DEPLOYMENT,
           value_parser = OsStringValueParser::new().try_map(SeedSource::parse))]
     pub seed_files: Vec<SeedSource>,
@@ -48,8 +49,8 @@ pub struct Deployment {
     #[arg(long = "seed-parameter", value_name = "NAME=VALUE", value_parser = parse_seed_parameter, help_heading = DEPLOYMENT)]
     #[serde(deserialize_with = "seed_parameters")]
     pub seed_parameters: Vec<SeedParameter>,
-    /// Create the accounts, users, roles and access keys in this TOML file. Keyrum verifies the
-    /// signatures of these access keys
+    /// Create the accounts, users, roles and access keys in this TOML file. A restart applies the file's edits, and
+    /// deletes what has left it. Keyrum verifies the signatures of these access keys
     #[arg(long, value_name = "FILE", help_heading = DEPLOYMENT)]
     pub identities: Option<PathBuf>,
     /// AWS account of the seed files, and of callers with an undeclared access key. A 12-digit access key ID selects the

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::baseline::{Baseline, DEFINITION, Definition, UpdateScope};
 use crate::bulk_load::PROPOSAL_BATCH_SIZE;
+use crate::identities::ids::is_generated_access_key_id;
 use crate::identities::{IdentityError, IdentityManager, access_keys_of};
 use crate::request::policy_errors::PolicyTexts;
 
@@ -385,8 +386,8 @@ fn keys_of_unknown_source(
     resources.map(|resource| (resource, definition.clone())).collect()
 }
 
-/// Returns a note for each identity and access key that only an earlier file has declared, and for each further access
-/// key of a declared identity, which `identity apply` may have created from an earlier version of the file.
+/// Returns a note for each identity and access key that only an earlier file has declared. A key whose ID Keyrum has not
+/// generated comes from a file, even if only `identity apply` has read that.
 fn undeclared_notes(state: &State, defined: BTreeMap<String, Definition>) -> Vec<String> {
     let baseline = Baseline::read(state, defined, BTreeSet::new(), UpdateScope::Nothing);
     let mut notes = Vec::new();
@@ -408,9 +409,12 @@ fn undeclared_notes(state: &State, defined: BTreeMap<String, Definition>) -> Vec
         }
 
         let ids = identity.access_keys().iter().map(|key| &key.id);
-        let is_undeclared =
-            |key: &str| baseline.is_undefined(key) || baseline.defines(&resource) && !baseline.defines(key);
-        notes.extend(ids.filter(|id| is_undeclared(&key_resource(id))).map(|id| {
+        let is_undeclared = |id: &&String| {
+            let key = key_resource(id);
+            let is_from_file = baseline.defines(&resource) && !is_generated_access_key_id(id);
+            baseline.is_undefined(&key) || is_from_file && !baseline.defines(&key)
+        };
+        notes.extend(ids.filter(is_undeclared).map(|id| {
             format!(
                 "the access key {id} of {name} is not in the file; add its ID there, or run `keyrum identity \
                  delete-access-key {id}`"
