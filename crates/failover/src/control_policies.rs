@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use keyrum_authz::ControlKind;
-use keyrum_state::Organization;
+use keyrum_authz::{ControlKind, Policy, matches_wildcards};
+use keyrum_state::{Identity, Organization, State};
 use keyrum_types::AccountId;
 
 use crate::interner::Interner;
@@ -65,6 +65,25 @@ impl ControlRules {
         let rules = numbers.into_iter().filter_map(|number| self.rules.get(number)).flatten();
         rules.filter(move |rule| rule.layer == layer)
     }
+}
+
+/// Supposes that `FullAWSAccess` is attached beside each allow-list whose gap a selector accepts. The list could
+/// otherwise deny every use, and so hide all failures. Its Deny statements still apply.
+pub(crate) fn lift_accepted_allow_lists(state: &mut State, selectors: &[String]) {
+    let Some(organization) = state.organization() else {
+        return;
+    };
+
+    let mut lifted = organization.clone();
+    for (number, policy) in organization.policies.iter().enumerate() {
+        let is_accepted = selectors.iter().any(|selector| matches_wildcards(selector, &policy.name));
+        if is_accepted && policy.parsed().is_some_and(Policy::is_allow_list) {
+            for target in organization.targets_of(number) {
+                lifted.restricted_targets.remove(target);
+            }
+        }
+    }
+    state.suppose_identity(Identity::Organization(lifted));
 }
 
 /// Returns a gap for each control policy that may deny more in AWS than it does here.

@@ -146,7 +146,10 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
 
     let mut states = cluster.states.clone();
     let mut placeholders = Placeholders::default();
-    states.iter_mut().for_each(|state| placeholders.add_to(state, &detached));
+    for state in &mut states {
+        placeholders.add_to(state, &detached);
+        control_policies::lift_accepted_allow_lists(state, &request.accept_gaps);
+    }
     let widened = placeholders.widened(&states);
 
     // Resolve what to check.

@@ -419,6 +419,7 @@ fn attach_control_policy(state: &mut State, line: &mut Line<'_>, kind: ControlKi
     let document = with_statement(EMPTY_POLICY, statement).into();
     let mut organization = state.organization().expect("there is no organization").clone();
     organization.add_policy(ControlPolicy { kind, name, arn, document }, [target]);
+    organization.restrict_targets(&[].into());
     state.suppose_identity(Identity::Organization(organization));
 }
 
