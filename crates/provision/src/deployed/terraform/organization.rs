@@ -84,6 +84,7 @@ pub(in crate::deployed) fn load<'a>(
     }
     resources.report_missing_policies(report);
     resources.report_lost_allows(report);
+    resources.policies.iter().for_each(|policy| report.possible_gap(&policy.definition));
 
     let reason = match is_wanted.then(|| resources.read()) {
         Some(Ok(Some(Loaded { organization, skips, unattached }))) => {
