@@ -55,7 +55,7 @@ pub use grant_constraints::{
 pub use legacy_validation::check_policy;
 pub use managed::{VIA_SERVICE, managed_key_allows, managed_key_policy};
 pub use policy::error::MalformedPolicy;
-pub use policy::formatting::format_policy;
+pub use policy::formatting::{canonical_json, format_policy};
 pub use policy::iam_rules::{IamDocument, check_for_iam};
 pub use policy::raw::{Element, RawPolicy, RawStatement, one_or_many};
 pub use policy::rewrite::{has_incomplete_principal, key_policy_size, normalize_policy, replace_principals};

@@ -28,14 +28,13 @@ mod error;
 mod lock_options;
 mod other_hosts;
 mod printed_shares;
-mod restore;
+pub mod restore;
 
 pub use backup::back_up;
 pub(crate) use destroyed_version::DestroyedVersion;
 use error::KeyFilesError;
 pub use lock_options::{InvalidShareCounts, LockOptions, ShareCounts};
 use other_hosts::{host_qualifier, print_other_hosts};
-pub use restore::restore;
 
 /// The end of the error message for a missing passphrase, which suggests shares as the alternative.
 const SHARES_HINT: &str = ", or create shares with --shares K/N --shares-dir DIR";

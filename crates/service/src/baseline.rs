@@ -19,8 +19,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use keyrum_authz::canonical_json;
 use keyrum_state::{Feature, StackResource, State};
-use serde_json::Value;
+use keyrum_types::record;
 use twox_hash::XxHash3_128;
 
 use crate::ServiceError;
@@ -97,15 +100,6 @@ impl Definition {
 
 fn hash(value: &[u8]) -> String {
     format!("{:016x}", XxHash3_128::oneshot(value) >> 64)
-}
-
-/// Returns JSON without its white space and with sorted members, or any other text unchanged.
-pub(crate) fn canonical_json(text: &str) -> String {
-    let Ok(mut value) = serde_json::from_str::<Value>(text) else {
-        return text.to_owned();
-    };
-    value.sort_all_objects();
-    value.to_string()
 }
 
 /// The edits of one resource.
@@ -380,7 +374,9 @@ fn stored_form(digests: &Digests) -> String {
     for (property, Digest { value, sources }) in digests {
         stored.entry(sources.to_string()).or_default().insert(property.clone(), value.clone());
     }
-    serde_json::to_string(&stored).expect("all keys are text")
+    let mut bytes = Vec::new();
+    record::append(&mut bytes, &stored);
+    STANDARD.encode(bytes)
 }
 
 fn entry_of(resource: &str, digests: &Digests) -> StackResource {
@@ -391,7 +387,8 @@ fn entry_of(resource: &str, digests: &Digests) -> StackResource {
 /// Returns the resource and the digests of an entry, unless it is of another kind.
 fn parse_entry(entry: &StackResource) -> Option<(String, Digests)> {
     let resource = entry.arn.strip_prefix(ENTRY_PREFIX)?;
-    let stored: StoredDigests = serde_json::from_str(entry.parts.first()?).ok()?;
+    let bytes = STANDARD.decode(entry.parts.first()?.as_bytes()).ok()?;
+    let (stored, _) = record::decode_prefix::<StoredDigests>(&bytes).ok()?;
 
     let mut digests = Digests::new();
     for (sources, values) in stored {

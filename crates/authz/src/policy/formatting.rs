@@ -6,6 +6,15 @@ use std::fmt::Write as _;
 
 use crate::policy::json::Json;
 
+/// Returns JSON without its white space and with sorted members, or any other text unchanged.
+pub fn canonical_json(text: &str) -> String {
+    let Ok(mut value) = serde_json::from_str::<serde_json::Value>(text) else {
+        return text.to_owned();
+    };
+    value.sort_all_objects();
+    value.to_string()
+}
+
 /// Formats a policy with the whitespace that AWS KMS uses. A text that cannot be parsed, as old logs may contain, is
 /// returned unchanged.
 pub fn format_policy(text: &str) -> String {

@@ -80,7 +80,7 @@ pub(crate) async fn key_files(command: KeyFiles) -> Result<ExitCode, Failure> {
         }
         KeyFiles::Restore(args) => {
             let files = select_key_files(&args.cluster, args.region, args.unlock_args).await?;
-            key_files::restore(files, args.from, lock_options(args.new_lock)?).await?;
+            key_files::restore::restore(files, args.from, lock_options(args.new_lock)?).await?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
-use keyrum_authz::{MalformedPolicy, Policy, PolicyKind};
+use keyrum_authz::{MalformedPolicy, Policy, PolicyKind, canonical_json};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
     AccessKey, Account, Command, Feature, IamSettings, Identity, IdentityName, Organization, Refusal, Role,
@@ -23,7 +23,6 @@ use zeroize::Zeroizing;
 pub use self::edits::declared_resource;
 pub use self::load::IdentityFileStart;
 use super::{IdentityError, NewAccessKey};
-use crate::baseline::canonical_json;
 use crate::bulk_load::{PROPOSAL_BATCH_SIZE, empty_state};
 use crate::identities::IdentityManager;
 use crate::request::policy_errors::PolicyTexts;
