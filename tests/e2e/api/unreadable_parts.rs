@@ -107,9 +107,11 @@ async fn an_unknown_control_policy_stays_and_so_does_its_gap() {
         let (_, shown) = run(&dev, "identity show o-a");
         assert_eq!(shown.contains("aws_organizations_policy.guard"), is_loaded, "{content} {flags:?}: {shown}");
 
-        kms(&dev, "CreateKey", json!({})).await;
-        let (_, report) = run(&dev, "failover check --accept-gap aws_organizations_policy.guard");
-        assert_eq!(report.contains("Accepted with --accept-gap"), is_gap, "{content} {flags:?}: {report}");
+        let key = kms(&dev, "CreateKey", json!({ "MultiRegion": true })).await["KeyMetadata"]["KeyId"].take();
+        kms(&dev, "ReplicateKey", json!({ "KeyId": key, "ReplicaRegion": "eu-west-1" })).await;
+        run(&dev, "test settle");
+        let (_, report) = run(&dev, "failover check");
+        assert_eq!(report.contains("policy.guard: it is not loaded"), is_gap, "{content} {flags:?}: {report}");
         let (_, report) = run(&dev, "failover check --accept-gap unapplied-edits");
         let is_unapplied = flags == ["--update-stacks=false"];
         assert_eq!(report.contains("Accepted with --accept-gap"), is_unapplied, "{content} {flags:?}: {report}");
