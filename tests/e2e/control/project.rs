@@ -129,7 +129,7 @@ fn the_rust_package_gets_the_project() {
     let builder = keyrum::Cluster::builder().program(keyrum_tests::keyrum());
     let cluster = builder.flag(format!("--project={FIXTURE}/keyrum.toml")).start().unwrap();
     assert!(cluster.facts().project.is_some());
-    assert!(cluster.report().contains("keyrum.toml") && cluster.output().contains("role/app"), "{}", cluster.report());
+    assert!(cluster.report().contains("keyrum.toml") && cluster.output().contains("1 Role"), "{}", cluster.report());
 }
 
 /// Catches a node that starts without the keys and roles that its topology file names.
