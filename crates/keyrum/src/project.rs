@@ -235,7 +235,8 @@ pub(crate) async fn to_examine(
 ) -> Result<Option<Project>, Failure> {
     let is_explicit = describes_deployment || choice.project.is_some();
     if is_explicit && (cluster.endpoint.is_some() || cluster.data.is_some() || cluster.config.is_some()) {
-        let problem = "a file is checked without a running cluster; omit it, or omit --endpoint, --data and --config";
+        let problem = "the flags of a deployment need --seed-file, and files are checked without a running cluster; omit \
+                       the flags and files, or omit --endpoint, --data and --config";
         return Err(DistinctFailure::Usage(problem.to_owned()).into());
     }
     if !is_explicit && has_own_cluster(cluster).await? {
