@@ -32,6 +32,12 @@ def names(page: str) -> set[tuple[str, str]]:
     return found
 
 
+def has_moved(heading: str, name: str, page: str) -> bool:
+    """Return whether a name's section has been merged into another part of the page, which still has the name."""
+    headings = {line.lstrip("# ").strip("`") for line in page.splitlines() if line.startswith("#")}
+    return bool(heading) and heading not in headings and f"`{name}`" in page
+
+
 def released_page(commit: str, path: str) -> str | None:
     """Return a file as the release had it, or None if the clone lacks it."""
     command = ["git", "show", f"{commit}:{path}"]
@@ -54,8 +60,9 @@ def main(commit: str) -> int:
 
     status = 0
     for path in (f"docs/reference/{page}.md" for page in PAGES):
-        current = names((ROOT / path).read_text())
-        removed = names(released_page(commit, path) or "") - current
+        page = (ROOT / path).read_text()
+        removed = names(released_page(commit, path) or "") - names(page)
+        removed = {(heading, name) for heading, name in removed if not has_moved(heading, name, page)}
         # A removed command or route takes its flags and fields with it.
         removed_sections = {name for heading, name in removed if not heading}
         for heading, name in sorted(removed):

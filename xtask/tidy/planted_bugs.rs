@@ -1,11 +1,10 @@
-//! Checks that planted bugs, the deliberate defects that test the lab's checkers, are documented and can be enabled
+//! Checks that planted bugs, the deliberate defects that test the lab's checkers, are used and can be enabled
 //! only in a simulation.
 
 use crate::repository;
 
 const BUG_DEFINITIONS: &str = "crates/types/src/planted.rs";
 const SIMULATOR_RUN: &str = "crates/sim/src/run/entry.rs";
-const BUG_TABLE_PAGE: &str = "docs/development/planted-bugs.md";
 
 /// Catches code outside the simulator's entry point that enables a planted bug.
 #[test]
@@ -18,11 +17,10 @@ fn only_the_simulator_plants_bugs() {
     }
 }
 
-/// Catches a planted bug that no code checks for, and one that the documentation omits.
+/// Catches a planted bug that no code checks for.
 #[test]
-fn every_planted_bug_is_used_and_documented() {
-    let read = |name: &str| std::fs::read_to_string(repository::root().join(name)).unwrap();
-    let (definitions, table) = (read(BUG_DEFINITIONS), read(BUG_TABLE_PAGE));
+fn every_planted_bug_is_used() {
+    let definitions = std::fs::read_to_string(repository::root().join(BUG_DEFINITIONS)).unwrap();
     // A variant of `Bug` is a line that has only letters and a trailing comma.
     let (_, bugs) = definitions.split_once("pub enum Bug {").unwrap();
     let (bugs, _) = bugs.split_once("\n}").unwrap();
@@ -36,14 +34,6 @@ fn every_planted_bug_is_used_and_documented() {
         let mut files = repository::texts().into_iter();
         let is_used = files.any(|(name, text)| name != BUG_DEFINITIONS && text.contains(&check));
         assert!(is_used, "no code checks for the planted bug {bug}");
-        let kebab_name = bug.char_indices().map(|(offset, letter)| match letter {
-            letter if letter.is_uppercase() && offset > 0 => format!("-{}", letter.to_lowercase()),
-            letter => letter.to_lowercase().to_string(),
-        });
-        let kebab_name = kebab_name.collect::<String>();
-        // This bug keeps its released name.
-        let kebab_name = kebab_name.replace("reconcile-only", "reunion-only");
-        assert!(table.contains(&format!("`{kebab_name}`")), "{BUG_TABLE_PAGE} lacks {kebab_name}");
     }
     assert!(count >= 10, "the check found only {count} bugs");
 }

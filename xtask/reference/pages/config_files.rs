@@ -15,21 +15,13 @@ fn the_topology_page_is_current() {
     check_generated(page, "values", &schema.values());
 }
 
-/// Catches a field of either seed format that is undocumented, or that the page describes differently from the code.
+/// Catches a field of Keyrum's seed format that is undocumented, or that the page describes differently from the code.
 #[test]
 fn the_seed_page_is_current() {
     let (page, source) = ("docs/reference/seed.md", SourceTree::read());
     let keyrum_format = source.type_having("File", "keys");
     let fields = Schema::new(&source, Syntax::Yaml).sections(keyrum_format);
     check_generated(page, "fields", &fields);
-
-    let mut schema = Schema::new(&source, Syntax::Yaml);
-    let [listed, grouped] = ["Listed", "Grouped"].map(|name| source.type_having(name, "keys"));
-    schema.qualifier = " in local-kms";
-    let mut fields = schema.sections(listed);
-    schema.qualifier = " in local-kms, grouped by type";
-    fields += &schema.sections(grouped);
-    check_generated(page, "local-kms", &fields);
 }
 
 /// Catches a field of the identity file that is undocumented, or that the page describes differently from the code.

@@ -72,22 +72,12 @@ pub(crate) struct Schema<'s> {
     enums: Vec<(&'s SourceFile, &'s ItemEnum)>,
     /// The path of the field that is being described, such as `region.nodes`.
     path: String,
-    /// The text after each path in a heading, which keeps headings unique on a page with several formats.
-    pub(crate) qualifier: &'static str,
 }
 
 impl<'s> Schema<'s> {
     /// Returns a generator that has described nothing yet.
     pub(crate) fn new(source: &'s SourceTree, syntax: Syntax) -> Self {
-        Self {
-            source,
-            syntax,
-            headings: Vec::new(),
-            pending: VecDeque::new(),
-            enums: Vec::new(),
-            path: String::new(),
-            qualifier: "",
-        }
+        Self { source, syntax, headings: Vec::new(), pending: VecDeque::new(), enums: Vec::new(), path: String::new() }
     }
 
     /// Returns the sections of a root struct and of the structs below it that have no section yet.
@@ -95,7 +85,7 @@ impl<'s> Schema<'s> {
         let Item::Struct(item) = root.item else {
             panic!("the root of a file format must be a struct");
         };
-        self.headings.push((item, format!("Top level{}", self.qualifier)));
+        self.headings.push((item, "Top level".to_owned()));
         self.pending.push_back((root.file, item, String::new()));
         let mut text = String::new();
         while let Some((file, item, path)) = self.pending.pop_front() {
@@ -193,7 +183,7 @@ impl<'s> Schema<'s> {
         match item {
             Item::Struct(item) => {
                 let heading = self.heading(item).unwrap_or_else(|| {
-                    let heading = code(&self.path) + self.qualifier;
+                    let heading = code(&self.path);
                     self.headings.push((item, heading.clone()));
                     self.pending.push_back((file, item, self.path.clone()));
                     heading
