@@ -14,6 +14,9 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = ["cli", "control-api", "environment", "identities", "metrics", "scenario", "seed", "topology"]
 
+# Handwritten sections whose tables had examples, and defined no names.
+EXAMPLE_SECTIONS = {"Several stacks", "Warnings"}
+
 
 def names(page: str) -> set[tuple[str, str]]:
     """Return the commands, routes, and subjects of rows and items that a page defines, each with its heading."""
@@ -24,6 +27,8 @@ def names(page: str) -> set[tuple[str, str]]:
             heading = line.lstrip("# ").strip("`")
             if re.match(r"keyrum |[A-Z]+ /", heading):
                 found.add(("", heading.removeprefix("keyrum ")))
+        elif heading in EXAMPLE_SECTIONS:
+            continue
         elif subject := re.match(r"(?: *- |\| )(`[^`]+`(?:, `[^`]+`)*)", line):
             spans = re.findall(r"`([^`]+)`", subject[1])
             # Leave out the placeholder of a flag's value, and positional arguments.
@@ -33,9 +38,9 @@ def names(page: str) -> set[tuple[str, str]]:
 
 
 def has_moved(heading: str, name: str, page: str) -> bool:
-    """Return whether a name's section has been merged into another part of the page, which still has the name."""
-    headings = {line.lstrip("# ").strip("`") for line in page.splitlines() if line.startswith("#")}
-    return bool(heading) and heading not in headings and f"`{name}`" in page
+    """Return whether the page still has a name whose section is gone, or has become prose."""
+    sections = {section for section, _ in names(page)}
+    return bool(heading) and heading not in sections and f"`{name}`" in page
 
 
 def released_page(commit: str, path: str) -> str | None:

@@ -1,5 +1,5 @@
 //! The planted bugs: deliberate defects that a test enables to prove that the lab detects them.
-//! `docs/development/planted-bugs.md` lists them. `tests/sim/planted.rs` passes one to a run as
+//! See `docs/development/planted-bugs.md`. `tests/sim/planted.rs` passes one to a run as
 //! `SimOptions::planted_bug`. For example, with `lying-disks` a power loss takes acknowledged writes with it, so that
 //! run must fail, while the same run without the bug must pass.
 //!

@@ -7,11 +7,10 @@ use serde_json::{Value, json};
 
 use crate::authorization::callers::{Caller, IdentityFile, OWNER_ACCOUNT, identity_statement, key_statement};
 use crate::authorization::matrix::{
-    CONCURRENCY, Permission, REFERENCE_PAGE, actions, check_response, expected_error, is_key_resource,
-    parse_permissions, start_cluster,
+    CONCURRENCY, Permission, actions, check_response, expected_error, is_key_resource, parse_permissions, start_cluster,
 };
 use crate::authorization::requests::{KeySetup, mask_new_key_id, root_statement};
-use crate::authorization::table::{Table, check_generated, markdown_table};
+use crate::authorization::table::Table;
 
 const KEYS: &str = "arn:aws:kms:*:*:key/*";
 const ALIASES: &str = "arn:aws:kms:*:*:alias/*";
@@ -94,14 +93,4 @@ async fn every_required_permission_is_checked() {
     let results: Vec<_> = results.collect().await;
     let failures: Vec<_> = results.iter().filter_map(|cell| cell.as_ref().err()).collect();
     assert!(failures.is_empty(), "{} cells: {failures:#?}", failures.len());
-    // The manual must show the same table. Each row has two results.
-    let lines = table.rows.iter().zip(results.chunks(2));
-    let lines: Vec<_> = lines
-        .map(|(row, cells)| {
-            let cells = cells.iter().flatten().cloned();
-            let names = row[..2].iter().map(|&name| name.to_owned());
-            names.chain(cells).collect()
-        })
-        .collect();
-    check_generated(REFERENCE_PAGE, "parts", &markdown_table(&table.columns, &lines));
 }

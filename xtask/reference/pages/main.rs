@@ -4,13 +4,13 @@
 mod cli;
 mod config_files;
 mod control_api;
+mod differences;
 mod environment;
 mod experiments;
 mod help;
 mod lab;
 mod markdown;
 mod metrics;
-mod operations;
 mod scenario;
 mod schema;
 mod serde_attributes;

@@ -130,6 +130,7 @@ fn workloads(source: &SourceTree) -> String {
 fn the_page_is_current() {
     let source = SourceTree::read();
     let mut schema = Schema::new(&source, Syntax::Toml);
+    schema.emulation_link = Some("a [topology file](topology.md#top-level)");
     let root = source.type_having("Scenario", "title");
     check_generated(PAGE, "fields", &schema.sections(root));
     check_generated("docs/reference/faults.md", "modes", &faults_by_mode(&source));

@@ -72,12 +72,22 @@ pub(crate) struct Schema<'s> {
     enums: Vec<(&'s SourceFile, &'s ItemEnum)>,
     /// The path of the field that is being described, such as `region.nodes`.
     path: String,
+    /// A link to the page that describes the fields of `Emulation`, if that is another page.
+    pub(crate) emulation_link: Option<&'static str>,
 }
 
 impl<'s> Schema<'s> {
     /// Returns a generator that has described nothing yet.
     pub(crate) fn new(source: &'s SourceTree, syntax: Syntax) -> Self {
-        Self { source, syntax, headings: Vec::new(), pending: VecDeque::new(), enums: Vec::new(), path: String::new() }
+        Self {
+            source,
+            syntax,
+            headings: Vec::new(),
+            pending: VecDeque::new(),
+            enums: Vec::new(),
+            path: String::new(),
+            emulation_link: None,
+        }
     }
 
     /// Returns the sections of a root struct and of the structs below it that have no section yet.
@@ -120,7 +130,14 @@ impl<'s> Schema<'s> {
             if name_and_arguments(&field.ty).0 == "Emulation"
                 && let Definition { file, item: Item::Struct(embedded) } = self.source.resolve("Emulation", file)
             {
-                rows.extend(self.rows(file, embedded, path));
+                let embedded = self.rows(file, embedded, path);
+                match self.emulation_link {
+                    Some(link) => {
+                        let names = Vec::from_iter(embedded.iter().map(|row| &*row[0])).join(", ");
+                        rows.push(vec![names, String::new(), String::new(), format!("As in {link}.")]);
+                    }
+                    None => rows.extend(embedded),
+                }
             }
             rows.extend(self.row(file, item, field, path));
         }
@@ -209,10 +226,12 @@ impl<'s> Schema<'s> {
 
     /// Returns the plural of a type's name, such as "strings or tables".
     fn plural(&mut self, ty: &Type, file: &'s SourceFile) -> String {
-        // A link gets its "s" inside the label, and a literal value in backticks gets none.
+        // A link gets its "s" inside the label, and a literal value in backticks gets none. In "array of strings", the
+        // first word gets it.
         let plural = |name: &str| match name.split_once("](") {
             Some((label, target)) => format!("{label}s]({target}"),
             None if name.ends_with('`') => name.to_owned(),
+            None if name.contains(" of ") => name.replacen(" of ", "s of ", 1),
             None => format!("{name}s"),
         };
         let name = self.type_name(ty, file);

@@ -48,11 +48,11 @@ pub(crate) enum Cluster {
   # Make node 3 the only member of us-east-1, after nodes 1 and 2 were lost permanently
   keyrum cluster force-quorum us-east-1/3 --lost us-east-1/1,us-east-1/2")]
     ForceQuorum(ForceQuorum),
-    /// Clear a false divergence marker. The upgrade guide says when to use this
+    /// Clear a false divergence marker that Keyrum 1.0.0 left after a network partition
     ///
-    /// A node that finds its state inconsistent with its Region's marks itself as diverged, and stops. If that was a
-    /// false alarm, stop the nodes on its host and run this command there. It removes only the marker, loses no data
-    /// and is safe to rerun.
+    /// Use this command if a healthy node has stopped with an error that contains "has carried out the log through".
+    /// Stop the nodes on its host, and run it there. It removes only the marker. Do not use it if any node of the Region
+    /// was restored from an older copy: the stopped node may then hold the only copy of acknowledged writes.
     UnmarkDiverged(ClusterSelector),
     /// Resume replication between the other Regions and a Region that has lost part of its log
     ///
