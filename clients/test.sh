@@ -32,7 +32,7 @@ mkdir -p "$tools"
 cp -R app-stack.yaml controls-seed.yaml failover-stack.yaml project "$tools"
 
 skip() {
-  printf '%s\tthe %s package\t%s\n' "$1" "$2" "$3" >>"${KEYRUM_SKIPS_FILE:-/dev/stderr}"
+  printf '%s\t%s\t%s\n' "$1" "$2" "$3" >>"${KEYRUM_SKIPS_FILE:-/dev/stderr}"
 }
 
 # Works on a copy of the package, because the tools leave files in their working directory.
@@ -80,7 +80,7 @@ lint_python() {
     PATH=$PWD/.venv/bin:$PATH
     for linted in . "$packages" "$xtask/model_drift.py" "$xtask/managed_policies.py" "$tests/other_services.py" \
       "$tests/released" "$tests/plans" "$benches"/*.py "$examples/secret-failover" \
-      "$xtask/site"; do
+      "$examples/seaweedfs" "$xtask/site"; do
       ruff format --config pyproject.toml --check --quiet "$linted"
       ruff check --config pyproject.toml --quiet "$linted"
     done
@@ -88,8 +88,8 @@ lint_python() {
     mypy "$packages"/*.py "$packages/rehearsal" \
       "$xtask/managed_policies.py" "$tests/released/clients.py" "$tests/plans/record.py" \
       "$benches"/*.py "$examples/secret-failover"
-    # One run cannot check two modules named `record`.
-    mypy "$xtask/site" "$tests/released/record.py" "$tests/released/reference.py"
+    # One run cannot check two modules named `record`, or `conftest`.
+    mypy "$examples/seaweedfs" "$xtask/site" "$tests/released/record.py" "$tests/released/reference.py"
   )
 }
 
@@ -97,7 +97,7 @@ lint_shell() {
   if command -v shellcheck >/dev/null; then
     (cd .. && shellcheck packages/*.sh packages/*/*.sh)
   else
-    skip shellcheck 'shell scripts of each' 'apt-get install shellcheck'
+    skip shellcheck 'the lint of the packaging scripts' 'apt-get install shellcheck'
   fi
 }
 
@@ -105,6 +105,14 @@ test_python() (
   cd "$tools/python"
   PATH=$PWD/.venv/bin:$PATH pytest --quiet -m "$markers"
 )
+
+test_seaweedfs() {
+  if command -v weed >/dev/null; then
+    "$tools/python/.venv/bin/pytest" --quiet -p no:cacheprovider ../examples/seaweedfs
+  else
+    skip seaweedfs examples/seaweedfs "put weed on the PATH, from conda-forge's package seaweedfs"
+  fi
+}
 
 lint_node() {
   (
@@ -142,19 +150,20 @@ test_node() (
 
 [[ $scope == others || $scope == orders ]] || lint_shell
 if ! python3 -c 'import sys; sys.exit(sys.version_info < (3, 9))' 2>/dev/null; then
-  skip python Python 'install Python 3.9 or newer'
+  skip python 'the Python package' 'install Python 3.9 or newer'
 elif ! prepare python pyproject.toml "$tools/python/.venv" install_python; then
-  skip python-packages Python 'apt-get install python3-venv, and check access to PyPI'
+  skip python-packages 'the Python package' 'apt-get install python3-venv, and check access to PyPI'
 else
   [[ $scope == others || $scope == orders ]] || lint_python
   [[ $scope == orders ]] || test_python
+  [[ $scope == gate || $scope == orders ]] || test_seaweedfs
   in_each_order python .venv/bin/pytest --quiet -n 2 -o 'keyrum_flags=--seed-file ../controls-seed.yaml' tests/controls.py \
     --shuffle=
 fi
 if ! node -e 'process.exitCode = Number(parseInt(process.versions.node) < 26)' 2>/dev/null || ! command -v npm >/dev/null; then
-  skip node npm 'install Node.js 26 or newer, with npm'
+  skip node 'the npm package' 'install Node.js 26 or newer, with npm'
 elif ! prepare node package.json "$tools/node/node_modules" install_node; then
-  skip npm-packages npm 'check access to the npm registry'
+  skip npm-packages 'the npm package' 'check access to the npm registry'
 else
   [[ $scope == others || $scope == orders ]] || lint_node
   [[ $scope == orders ]] || test_node
