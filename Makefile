@@ -158,11 +158,12 @@ lab-night: tools
 	$(CARGO) build --release --package keyrum
 	python3 xtask/night.py $(TARGET)/release/keyrum $(SEED) $(SEEDS) $(SCENARIO)
 
-# Runs the examples on every page of the manual, which takes several minutes. Needs the AWS CLI, boto3 and openssl.
+# Runs the examples on every page of the manual, which takes several minutes. Needs openssl.
 pages: tools
 	$(CARGO) build --release --package keyrum
 	$(CARGO) build --package keyrum-powerloss
-	python3 xtask/pages.py
+	$(call PIP,pages) awscli boto3 pytest 'aws-encryption-sdk[MPL]' six
+	PATH=$(TARGET)/pages/bin:$$PATH PYTHONPATH=$(TARGET)/pages python3 xtask/pages.py
 
 # Builds the manual as a searchable site in target/docs/site. Installs Mermaid with npm, and mdBook with cargo unless
 # version 0.5 is on the PATH.

@@ -3,14 +3,15 @@
 
     python3 xtask/pages.py [PAGE]...        # README.md and every page in docs/ by default
 
-Needs the binary (`KEYRUM_BIN`, or else target/release/keyrum), the AWS CLI, boto3 and openssl. A code block's label
-determines how it runs:
+Needs the binary (`KEYRUM_BIN`, or else target/release/keyrum), openssl, and the Python packages that `make pages`
+installs. A code block's label determines how it runs:
 
     ```sh           in the page's shared shell; each command must succeed
     ```sh server    in the background, after the previous server was stopped with Ctrl-C; the next
                     block starts when the cluster is ready
     ```sh skip      not at all, because it is slow or needs extra tools
     ```python       as a program
+    ```toml a.toml  not at all, but it is saved under that name, whatever its language
 
 A command with a comment that begins with an error's name, such as `# NotFoundException`, must fail with that
 error. Other code blocks do not run.
@@ -48,6 +49,7 @@ from typing import NamedTuple
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 ALONE = "KEYRUM_PAGES_ALONE"
 FAILS = re.compile(r"^(?P<command>[^#]*\S)\s+# (?P<error>\w+Exception|ServiceUnavailable)\b")
+SAVED_FILE = re.compile(r"\w+ (?P<name>\w+\.\w+)")
 RUNNING_LABELS = {"sh", "sh server", "python"}
 # Maps the label of a sample to whether its numbers, IDs and line order vary.
 SAMPLE_LABELS = {"text": False, "text varies": True, "json output": True}
@@ -125,6 +127,9 @@ def script(page):
             elif opening == "python":
                 ending, quiet = "END_OF_BLOCK", False
                 lines.append(f"{marker}; python3 - <<'{ending}'")
+            elif saved := SAVED_FILE.fullmatch(opening):
+                ending, quiet = "END_OF_BLOCK", False
+                lines.append(f"cat > {saved['name']} <<'{ending}'")
             else:
                 lines.append("")
         elif line.startswith("```"):
@@ -223,12 +228,20 @@ def imitate_clone(page: pathlib.Path, folder: pathlib.Path, environment: dict[st
         (folder / ".bin" / program).chmod(0o755)
 
     is_tutorial = page.parent.name == "tutorials"
+    starts_without_keyrum = is_tutorial or page == ROOT / "README.md"
     environment["PATH"] = f"{folder}/.bin:{environment['PATH']}"
-    if is_tutorial or page == ROOT / "README.md":
+    if starts_without_keyrum:
         environment.pop("KEYRUM_BIN", None)
     else:
         environment["PATH"] = f"{folder}/target/release:{environment['PATH']}"
+
+    # A page that installs the Python package skips that command, so imitate its effect, including the pytest plugin.
+    installs_package = "pip install ./clients/python" in page.read_text()
+    if installs_package or not starts_without_keyrum:
         environment["PYTHONPATH"] = f"{ROOT}/clients/python:{environment.get('PYTHONPATH', '')}"
+    if installs_package:
+        environment |= {"PYTEST_PLUGINS": "keyrum.pytest_plugin", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+
     if "$(keyrum env" not in script(page):
         environment |= CLIENT_VARIABLES
     return AFTER_MAKE_RUN + tutorial_setup(page) if is_tutorial else ""

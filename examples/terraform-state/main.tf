@@ -1,5 +1,6 @@
 # A key, its replica and a role. With its default variable, this module has two mistakes that only a failover reveals.
-# The files beside it were produced by applying it to Keyrum. See docs/tutorials/check-a-terraform-state.md.
+# Applying it to Keyrum produced terraform.tfstate and plan.json. See docs/tutorials/check-a-terraform-state.md.
+# organization.tfstate is a made-up, minimal state of the account's organization, for docs/guides/failover-check.md.
 
 variable "fixed" {
   default = false
@@ -45,7 +46,7 @@ resource "aws_iam_role_policy" "orders" {
     Version = "2012-10-17"
     Statement = [{
       Effect   = "Allow"
-      Action   = ["kms:Encrypt", "kms:Decrypt"]
+      Action   = ["kms:Encrypt", "kms:Decrypt", "kms:GenerateDataKey"]
       Resource = var.fixed ? [aws_kms_key.orders.arn, aws_kms_replica_key.orders.arn] : [aws_kms_key.orders.arn]
     }]
   })

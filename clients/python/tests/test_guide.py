@@ -1,4 +1,4 @@
-"""The tests in the guides and the README, extracted from their pages."""
+"""The tests in the guides, extracted from their pages."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ time.sleep = sleep
 
 @pytest.mark.parametrize(
     ("page", "tests"),
-    [("docs/guides/consistency-failures.md", 6), ("docs/guides/migrate-moto.md", 3), ("README.md", 1)],
+    [("docs/guides/consistency-failures.md", 6), ("docs/guides/migrate-moto.md", 3)],
 )
 def test_the_tests_in_the_guide_pass(pytester: pytest.Pytester, page: str, tests: int) -> None:
     """Catches an example that fails with the configuration that its page shows, or whose fault affects nothing."""
