@@ -68,13 +68,25 @@ pub(super) fn readme_table(results: &Results) -> String {
     format!("{table}\nMeasured at {} on {}.{caveat}\n", build.keyrum.origin(), build.machine)
 }
 
+/// How far a ratio can be off, as a share of its value. The README states this figure below its table.
+const RATIO_ERROR: f64 = 0.1;
+
 /// Formats the ratio of two rates or of two durations, and says whether Keyrum is the faster one.
+///
+/// A ratio within [`RATIO_ERROR`] of 1 names no winner.
 fn comparison(ratio: Option<f64>, unit: Unit) -> String {
     let Some(ratio) = ratio else {
         return "not measured".to_owned();
     };
     let is_faster = if unit == Unit::PerSecond { ratio >= 1.0 } else { ratio <= 1.0 };
-    format!("{}x, {}", factor(ratio), if is_faster { "faster" } else { "**slower**" })
+    let verdict = if (ratio - 1.0).abs() <= RATIO_ERROR {
+        "level"
+    } else if is_faster {
+        "faster"
+    } else {
+        "**slower**"
+    };
+    format!("{}x, {verdict}", factor(ratio))
 }
 
 fn headline_table(results: &Results) -> String {

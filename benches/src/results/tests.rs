@@ -180,19 +180,23 @@ fn the_packaged_binary_has_the_same_commit() {
     assert_eq!(Results::resume(Ok(both.clone()), build(), &[Part::Keys]), Ok(both));
 }
 
-/// Catches a figure in the other binary's column, a shorter time that counts as slower, and pages that disagree.
+/// Catches a figure in the other binary's column, a shorter time that counts as slower, a winner within the error of
+/// measurement, and pages that disagree.
 #[test]
 fn both_pages_show_the_same_comparisons() {
     let mut part = part_result(Ending::Completed, &[("Internal", None)]);
     let rate = Row::new("Rate", "", 100.0, Unit::PerSecond).against("etcd", 250.0);
     part.report.row(rate.with_packaged_ratio(1.5).in_readme());
     part.report.row(Row::new("Time", "", 50.0, Unit::Milliseconds).against("etcd", 100.0).in_readme());
+    let close = Row::new("Close", "", 100.0, Unit::PerSecond).against("etcd", 105.0);
+    part.report.row(close.with_packaged_ratio(1.05).in_readme());
     let mut results = Results::new(build());
     results.record(Part::Create, part);
 
     let table = markdown::readme_table(&results);
     let rows = "---|\n| Rate | etcd: 250/s | 0.40x, **slower** (100/s) | 1.50x, faster |\n\
-        | Time | etcd: 100 ms | 0.50x, faster (50 ms) | not measured |\n\n";
+        | Time | etcd: 100 ms | 0.50x, faster (50 ms) | not measured |\n\
+        | Close | etcd: 105/s | 0.95x, level (100/s) | 1.05x, level |\n\n";
     assert!(table.contains(rows), "{table}");
     assert!(markdown::page(&results).contains("| 100/s | etcd: 250/s | 0.40x; packaged: 1.50x |"));
 }
