@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use keyrum_service::baseline::Baseline;
 use keyrum_state::{KeyRef, State};
 use keyrum_types::text::shell_quote;
 use keyrum_types::{Arn, Region};
@@ -163,6 +164,18 @@ impl<'g> KeyGaps<'g> {
             GapKind::Permissions => key_use != KeyUse::Impossible,
         })
     }
+}
+
+/// Returns the gap of the resources whose differences from their files may be edits that no start has applied.
+pub(crate) fn of_unapplied_edits(states: &[State]) -> Option<Gap> {
+    let resources = BTreeSet::from_iter(states.iter().flat_map(Baseline::doubts_in));
+    let first = resources.first()?.trim_prefix("declared ");
+    let others = if resources.len() > 1 { format!(" and {} more", resources.len() - 1) } else { String::new() };
+    let reason = format!(
+        "The files may have edits of {first}{others} that the cluster lacks. Resolve the differences that its start has \
+         listed, with --update-stacks or `keyrum identity apply`"
+    );
+    Some(Gap::new(Gap::UNAPPLIED_EDITS, GapKind::KeySettings, reason))
 }
 
 /// Returns the gaps of the keys that a policy allows, but that their Region lacks.

@@ -164,6 +164,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     loaded_gaps.extend(guessed_accounts::gaps(&loader_notes, &sites));
     loaded_gaps.extend(control_policies::gaps(&sites));
     loaded_gaps.extend(outside_accounts::gaps(&cluster.states));
+    loaded_gaps.extend(gaps::of_unapplied_edits(&cluster.states));
     let gaps = Gaps::new(&loaded_gaps);
     // A policy does not show that a key exists, so an undefined key excuses no failure of the others.
     let mut all_gaps = [loaded_gaps.clone(), gaps::of_undefined_keys(&loader_notes, &cluster.states)].concat();

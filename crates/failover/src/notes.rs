@@ -113,6 +113,9 @@ pub struct Gap {
 }
 
 impl Gap {
+    /// The name of each gap of a cluster that may lack what its files say.
+    pub const UNAPPLIED_EDITS: &str = "unapplied-edits";
+
     pub(crate) fn is_known_after_apply(&self) -> bool {
         self.cause == GapCause::KnownAfterApply
     }

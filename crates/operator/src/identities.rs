@@ -15,7 +15,7 @@ use keyrum_node::topology::line_of;
 use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_server::admin::identities::{ApplySummary, IdentityAction, IdentityChange, IdentityList};
 use keyrum_server::{IdentitiesForm, IdentityFileError};
-use keyrum_service::check_identities;
+use keyrum_service::{IdentityFileLocation, check_identities};
 use keyrum_state::Organization;
 use keyrum_terminal::output;
 use keyrum_terminal::progress::Progress;
@@ -200,8 +200,27 @@ impl IdentitiesFile {
 
     /// Applies the file, overwriting the identities that differ from it, and shows the progress.
     pub async fn apply(&self, home: &RegionClient) -> Result<IdentityChange, RegionError> {
-        let request = IdentityAction::Apply { identities: self.contents.clone(), replace: true };
-        home.write(|node| self.send(node, &request)).await
+        // A pipe's path does not show which file it has.
+        let file = (self.file.is_file() && !self.file.starts_with("/dev/stdin")).then(|| self.location());
+        let request = |file| IdentityAction::Apply { identities: self.contents.clone(), replace: true, file };
+        home.write(|node| async move {
+            match self.send(node.clone(), &request(file)).await {
+                // This fallback is for the nodes of 1.10.0. Delete it in the release after 2.0.0.
+                Err(AdminError::Rejected { message, .. }) if message.contains("unknown field `file`") => {
+                    self.send(node, &request(None)).await
+                }
+                applied => applied,
+            }
+        })
+        .await
+    }
+
+    /// Returns where the file is. A link to the file itself is not followed, because a deployment may change its target.
+    fn location(&self) -> IdentityFileLocation {
+        let absolute = std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone());
+        let resolved = absolute.parent().and_then(|dir| Some(dir.canonicalize().ok()?.join(absolute.file_name()?)));
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        IdentityFileLocation { host: host.trim().to_owned(), path: resolved.unwrap_or(absolute).display().to_string() }
     }
 
     async fn send(&self, node: AdminClient, request: &IdentityAction) -> Result<IdentityChange, AdminError> {
@@ -242,23 +261,19 @@ impl IdentitiesFile {
                  yet. If {home_region} was removed, finish that with `keyrum cluster remove-region {home_region} --lost`\n",
                 self.file.display()
             );
-            return Ok(Declared { summary, leaves_differences: true });
+            return Ok(Declared { summary, is_skipped: true, leaves_differences: true });
         }
 
-        let file = match node {
-            Some(_) => self.file.file_name().unwrap_or_default().into(),
-            None => std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone()),
-        };
         let request = IdentityAction::Load {
             identities: self.contents.clone(),
-            file: file.to_string_lossy().into_owned(),
+            file: self.location(),
             node: node.map(str::to_owned),
             applies_edits,
         };
         let change = first.write(|node| self.send(node, &request)).await.map_err(failed)?;
         let leaves_differences = (change.applied.as_ref())
             .is_some_and(|it| !(it.differing.is_empty() && it.deleted.is_empty() && it.notes.is_empty()));
-        Ok(Declared { summary: startup_summary(&self.file, &change), leaves_differences })
+        Ok(Declared { summary: startup_summary(&self.file, &change), is_skipped: false, leaves_differences })
     }
 }
 
@@ -266,6 +281,8 @@ impl IdentitiesFile {
 pub struct Declared {
     /// The text for the user.
     pub summary: String,
+    /// Whether the file was not applied at all.
+    pub is_skipped: bool,
     /// Whether the cluster may still differ from the file.
     pub leaves_differences: bool,
 }

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyrum_control::Failure;
 use keyrum_control::failover::{DetachedPolicy, Gap, GapKind};
@@ -78,8 +77,8 @@ pub struct InitialContents {
     identities: Option<IdentitiesFile>,
     seeds: Option<SeedFile>,
     options: SeedOptions,
-    /// Whether the cluster differed from the files after the last installation.
-    differs: AtomicBool,
+    /// Why the last installation has not applied the files. The cluster itself records the resources that are in doubt.
+    unapplied: Mutex<BTreeSet<&'static str>>,
     /// Whether seeded replicas must have left the Creating state. That is the default.
     pub waits_for_replicas: bool,
     /// The default is standard output.
@@ -144,8 +143,8 @@ impl InitialContents {
             organization.warnings().iter().for_each(|warning| warn(warning));
         }
 
-        let differs = AtomicBool::new(false);
-        Ok(Self { identities, seeds, options, differs, waits_for_replicas: true, summary: SummaryOutput::Stdout })
+        let unapplied = Mutex::default();
+        Ok(Self { identities, seeds, options, unapplied, waits_for_replicas: true, summary: SummaryOutput::Stdout })
     }
 
     /// Reads like [`read`](Self::read), with the deployment's first Region as the default. The seeds may name any AWS
@@ -197,6 +196,10 @@ impl InitialContents {
         };
         let applied = seeds.apply(&nodes, options).await;
         let is_ignored = self.options.ignore_invalid_seed && seeds.can_be_incomplete();
+        if applied.is_err() {
+            lock(&self.unapplied)
+                .insert("The seed files could not be applied, and --ignore-invalid-seed has ignored that");
+        }
         let (summary, leaves_differences) = applied.or_else(|error| ignore_error(error, is_ignored))?;
         self.print(&summary);
         Ok(leaves_differences)
@@ -217,11 +220,8 @@ impl Provision for InitialContents {
     }
 
     fn gaps(&self) -> Vec<Gap> {
-        // Any other start applies the edits, so its differences are changes through the API, which the check judges.
-        let has_gap = self.options.scope() == UpdateScope::Nothing && self.differs.load(Ordering::SeqCst);
-        let reason = "The cluster differs from its files, and was started with --update-stacks=false. To apply their \
-                      edits, start it without that flag";
-        Vec::from_iter(has_gap.then(|| Gap::new("unapplied-edits", GapKind::KeySettings, reason)))
+        let gap = |reason: &&str| Gap::new(Gap::UNAPPLIED_EDITS, GapKind::KeySettings, *reason);
+        lock(&self.unapplied).iter().map(gap).collect()
     }
 
     fn needs_services(&self) -> bool {
@@ -234,17 +234,29 @@ impl Provision for InitialContents {
 
     fn install<'a>(&'a self, home: &'a RegionClient, services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
+            lock(&self.unapplied).clear();
             let mut differs = false;
             if let Some(identities) = &self.identities {
                 let applies_edits = self.options.scope() != UpdateScope::Nothing;
                 let declared = identities.declare(home, None, applies_edits).await?;
                 self.print(&declared.summary);
                 differs = declared.leaves_differences;
+                if declared.is_skipped {
+                    lock(&self.unapplied)
+                        .insert("The identities file was not applied, as the cluster's start has reported");
+                }
             }
             if let Some(seeds) = &self.seeds {
                 differs |= self.install_seeds(seeds, services).await?;
             }
-            self.differs.store(differs, Ordering::SeqCst);
+
+            // Any other start applies the edits, so its differences are changes through the API, which the check judges.
+            if differs && self.options.scope() == UpdateScope::Nothing {
+                lock(&self.unapplied).insert(
+                    "The cluster differs from its files, and was started with --update-stacks=false. To apply their edits, \
+                     start it without that flag",
+                );
+            }
             Ok(())
         })
     }

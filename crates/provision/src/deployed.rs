@@ -109,7 +109,7 @@ pub(crate) struct Document<'a> {
 }
 
 enum Contents {
-    Terraform(State),
+    Terraform(Box<State>),
     Export(Box<Export>),
 }
 
@@ -117,7 +117,7 @@ impl<'a> Document<'a> {
     /// Parses a file that [`recognize`] has found to have `format`.
     pub(crate) fn parse(source: &'a SeedSource, text: &str, format: Format) -> Result<Self, SeedFileError> {
         let contents = match format {
-            Format::Terraform => State::parse(text).map(Contents::Terraform),
+            Format::Terraform => State::parse(text).map(|state| Contents::Terraform(Box::new(state))),
             Format::Export => Export::parse(text).map(|export| Contents::Export(Box::new(export))),
             Format::IamDetails => Export::parse_iam_details(text).map(|export| Contents::Export(Box::new(export))),
             Format::TerraformLog => {
@@ -149,7 +149,7 @@ impl<'a> Document<'a> {
 /// files define, and `files` remembers across starts which file each stack came from.
 pub(crate) fn translate(
     mut documents: Vec<Document<'_>>,
-    templates: &Description,
+    templates: &mut Description,
     defaults: &SeedDefaults<'_>,
     files: &mut StackFiles,
 ) -> Result<Description, SeedFileError> {
@@ -159,7 +159,7 @@ pub(crate) fn translate(
     let mut exports = Vec::new();
     for Document { source, contents } in &documents {
         match contents {
-            Contents::Terraform(state) => states.push((*source, state)),
+            Contents::Terraform(state) => states.push((*source, &**state)),
             Contents::Export(export) => exports.push((*source, &**export)),
         }
     }
@@ -204,7 +204,7 @@ pub(crate) fn translate(
         terraform::organization::load(plans.iter().chain(&applied), defaults.organization, &mut inventory.report)?;
     let mut description = Description { organization, ..Description::default() };
     keys::build(&mut inventory, &mut description);
-    description.identities = identities::build(&mut inventory, &templates.identities);
+    description.identities = identities::build(&mut inventory, templates);
     (description.catalog, description.summary) = inventory.report.finish();
     Ok(description)
 }

@@ -34,8 +34,9 @@ pub(crate) struct Description {
     pub(crate) wanted_keys: Vec<WantedKey>,
     /// The managed policies, users and roles, in this order, in which they can be created.
     pub(crate) identities: Vec<(Position, Identity)>,
-    /// The roles, users and groups that the templates define, to which a state may refer.
-    pub(crate) template_holders: Holders<()>,
+    /// The roles, users and groups that the templates define, to which a state may refer. Each definition is the index of
+    /// its stack in the catalog.
+    pub(crate) template_holders: Holders<usize>,
     /// The organization of the Terraform states, if it is to be loaded.
     pub(crate) organization: Option<Organization>,
     /// The files in Keyrum's or local-kms's format.

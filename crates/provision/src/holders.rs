@@ -90,6 +90,8 @@ pub(crate) struct Holder<D> {
     pub(crate) attached: BTreeMap<String, D>,
     /// The groups of a user, each with the place that adds the user to it.
     pub(crate) groups: BTreeMap<HolderName, D>,
+    /// The policies that a flattened user has only from a group, each with that group and the policy's name there.
+    pub(crate) inherited: BTreeMap<Part, (HolderName, Part)>,
 }
 
 /// The properties of a role, user or group, apart from its policies.
@@ -164,11 +166,18 @@ pub(crate) fn flatten<D: Clone>(holders: &Holders<D>, names: CopyNames) -> Holde
     let mut flattened = Holders::new();
     for (name, holder) in holders.iter().filter(|(name, _)| !groups_with_members.contains(name)) {
         let mut all = holder.clone();
-        for group in holder.groups.keys().map(|group| &holders[group]) {
+        for (group_name, group) in holder.groups.keys().map(|name| (name, &holders[name])) {
             all.attached.extend(group.attached.clone());
+            for arn in group.attached.keys().filter(|arn| !holder.attached.contains_key(*arn)) {
+                let part = Part::AttachedPolicy(Some(arn.clone()));
+                all.inherited.insert(part.clone(), (group_name.clone(), part));
+            }
+
             // Of two policies with one shortened name, the last has always had that name.
             for (policy, document) in group.inline.iter().rev() {
                 let copy = names.name(&group.arn, policy, |name| all.inline.contains_key(name));
+                let original = (group_name.clone(), Part::InlinePolicy(Some(policy.clone())));
+                all.inherited.insert(Part::InlinePolicy(Some(copy.clone())), original);
                 all.inline.insert(copy, document.clone());
             }
         }
@@ -180,20 +189,37 @@ pub(crate) fn flatten<D: Clone>(holders: &Holders<D>, names: CopyNames) -> Holde
 impl<D> Holder<D> {
     /// Returns a holder that no file has defined or given a policy yet.
     pub(crate) fn new(arn: String) -> Self {
-        Self { arn, entity: None, inline: BTreeMap::new(), attached: BTreeMap::new(), groups: BTreeMap::new() }
+        Self {
+            arn,
+            entity: None,
+            inline: BTreeMap::new(),
+            attached: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            inherited: BTreeMap::new(),
+        }
     }
 
     /// Returns a copy with other records of its definitions, and without its own properties.
-    pub(crate) fn policies_as<E: Clone>(&self, definition: &E) -> Holder<E> {
+    pub(crate) fn policies_as<E>(&self, convert: impl Fn(&D) -> E) -> Holder<E> {
         let inline = |policy: &InlinePolicy<D>| InlinePolicy {
-            definition: definition.clone(),
+            definition: convert(&policy.definition),
             document: policy.document.clone(),
         };
         Holder {
+            entity: self.entity.as_ref().map(|entity| Entity::new(convert(&entity.definition), &self.arn)),
             inline: self.inline.iter().map(|(name, policy)| (name.clone(), inline(policy))).collect(),
-            attached: self.attached.keys().map(|arn| (arn.clone(), definition.clone())).collect(),
-            groups: self.groups.keys().map(|group| (group.clone(), definition.clone())).collect(),
+            attached: self.attached.iter().map(|(arn, place)| (arn.clone(), convert(place))).collect(),
+            groups: self.groups.iter().map(|(group, place)| (group.clone(), convert(place))).collect(),
             ..Holder::new(self.arn.clone())
+        }
+    }
+
+    /// Returns the place that gives the holder one of its policies.
+    pub(crate) fn definition_of(&self, part: &Part) -> Option<&D> {
+        match part {
+            Part::InlinePolicy(Some(name)) => self.inline.get(name).map(|policy| &policy.definition),
+            Part::AttachedPolicy(Some(arn)) => self.attached.get(arn),
+            _ => None,
         }
     }
 
@@ -202,20 +228,16 @@ impl<D> Holder<D> {
         self.entity.is_some() && name.kind != HolderKind::Group
     }
 
-    /// Returns the givers of a flattened holder's policies. `own` is the holder before [`flatten`]. A policy that it
-    /// lacks also depends on the stacks that add it to its groups.
+    /// Returns the givers of a flattened holder's policies. `own` is the holder before [`flatten`]. An inherited policy
+    /// also depends on the stack that adds the holder to that group.
     pub(crate) fn givers(&self, own: &Self, stack: impl Fn(&D) -> usize) -> Vec<Giver> {
-        let inline = self.inline.iter().map(|(name, policy)| {
-            (Part::InlinePolicy(Some(name.clone())), &policy.definition, own.inline.contains_key(name))
-        });
-        let attached = self.attached.iter().map(|(arn, definition)| {
-            let own = own.attached.get(arn);
-            (Part::AttachedPolicy(Some(arn.clone())), own.unwrap_or(definition), own.is_some())
-        });
+        let inline = self.inline.keys().map(|name| Part::InlinePolicy(Some(name.clone())));
+        let attached = self.attached.keys().map(|arn| Part::AttachedPolicy(Some(arn.clone())));
 
         let mut givers = Vec::new();
-        for (part, definition, is_own) in inline.chain(attached) {
-            let places = self.groups.values().filter(|_| !is_own).chain([definition]);
+        for part in inline.chain(attached) {
+            let membership = self.inherited.get(&part).and_then(|(group, _)| self.groups.get(group));
+            let places = own.definition_of(&part).or(self.definition_of(&part)).into_iter().chain(membership);
             givers.extend(places.map(|it| Giver { stack: stack(it), owner: self.arn.clone(), part: part.clone() }));
         }
         givers
@@ -243,33 +265,32 @@ impl<D> Holder<D> {
         let iam = IamSettings { description, attached, boundary_arn, ..IamSettings::default() };
 
         // `boundary` is for a boundary that is given as a document, which only an identity file can do.
+        let (created, boundary) = (UNSET, None);
         match holder.kind {
             HolderKind::Group => None,
-            HolderKind::User => Some(Identity::User(User {
-                account,
-                path,
-                name,
-                id,
-                created: UNSET,
-                tags,
-                policies,
-                boundary: None,
-                access_keys: Vec::new(),
-                iam,
-            })),
-            HolderKind::Role => Some(Identity::Role(Role {
-                account,
-                path,
-                name,
-                id,
-                created: UNSET,
-                tags,
-                trust: StoredPolicy::new(trust.unwrap_or_default()),
-                policies,
-                boundary: None,
-                session_seconds_max: session_seconds_max.unwrap_or(SESSION_SECONDS_MIN),
-                iam,
-            })),
+            HolderKind::User => {
+                let access_keys = Vec::new();
+                let user = User { account, path, name, id, created, tags, policies, boundary, access_keys, iam };
+                Some(Identity::User(user))
+            }
+            HolderKind::Role => {
+                let trust = StoredPolicy::new(trust.unwrap_or_default());
+                let session_seconds_max = session_seconds_max.unwrap_or(SESSION_SECONDS_MIN);
+                let role = Role {
+                    account,
+                    path,
+                    name,
+                    id,
+                    created,
+                    tags,
+                    trust,
+                    policies,
+                    boundary,
+                    session_seconds_max,
+                    iam,
+                };
+                Some(Identity::Role(role))
+            }
         }
     }
 }

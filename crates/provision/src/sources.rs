@@ -173,7 +173,7 @@ pub(crate) fn read(
     }
 
     if !documents.is_empty() {
-        let translated = deployed::translate(documents, &description, defaults, &mut stack_files)?;
+        let translated = deployed::translate(documents, &mut description, defaults, &mut stack_files)?;
         description.append(translated);
     }
 
@@ -235,6 +235,7 @@ fn add_key_list(
     });
     description.add_key_list(keys);
 
+    // These warnings are no gaps: an empty file has no keys, and local-kms skips the same aliases, so no client uses them.
     let locate = |LineError(line, problem)| (Position::new(file, line), problem);
     description.catalog.warnings.extend(skipped.into_iter().map(locate));
     Ok(())

@@ -14,7 +14,7 @@
 //! | Collect | `stacks` | The stacks, including nested ones, each with its resources |
 //! | Evaluate | `resource`, `sam` | The properties of each loaded resource, without intrinsic functions |
 //! | Translate | `keys`, `identities`, `policy` | The key seeds and identities, with their policies as JSON |
-//! | Check | `policy_checks`, `unread`, `dependencies`, `custom_resources` | Warnings about templates that would not deploy, and notes for the failover check |
+//! | Check | `policy_checks`, `unread`, `dependencies`, `custom_resources`, `handlers` | Warnings about templates that would not deploy, and notes for the failover check |
 //!
 //! Evaluation relies on `functions` and `interpolation` for intrinsic functions, and on `references`, `parameters` and
 //! `imports` for the names that they refer to. `derived` has the ARNs of skipped resources, and `overrides` the values
@@ -31,6 +31,7 @@ use keyrum_types::{AccountId, Region, UnixMillis};
 pub(crate) use self::document::is_template;
 use self::document::position;
 use self::functions::{Evaluator, Scope};
+use self::handlers::Permissions;
 pub(crate) use self::node::Problem;
 use self::node::Result;
 use self::overrides::Overrides;
@@ -53,6 +54,7 @@ mod dependencies;
 mod derived;
 mod document;
 mod functions;
+mod handlers;
 mod identities;
 mod imports;
 mod interpolation;
@@ -178,10 +180,9 @@ pub(crate) fn translate(
         }
 
         let warning = format!("the roles of {whose} state machines are not loaded: {}", problem.text);
-        report.warn(&problem.at, warning.clone());
         let stack = stacks.iter().position(|stack| stack.template.at.file == problem.at.file).unwrap_or(0);
         let skip = Skip::permissions(None, warning.replacen("the", "The", 1)).keeping(roles);
-        report.skip_in(stack, &stacks[stack].target.name, &problem.at, skip);
+        report.skip_with_warning(stack, &stacks[stack].target.name, &problem.at, skip, warning);
         first_problem.get_or_insert(problem);
     };
 
@@ -249,7 +250,12 @@ fn load_stacks(
         loader.seed_file += 1;
     }
 
+    // AWS reads a repaired form or a repeated name as Keyrum does. A misread character changes a name in both.
     report.catalog.warnings.append(&mut loader.reader.warnings);
+    for (stack, at) in &loader.incomplete {
+        let reason = "CDK has written dummy values in place of its lookups; run `cdk synth` with credentials";
+        report.skip_in(*stack, &loader.stacks[*stack].target.name, at, Skip::permissions(None, reason));
+    }
     Ok(loader.stacks)
 }
 
@@ -273,7 +279,8 @@ fn translate_stacks(
     // would not report that failure, so each gets a new evaluator.
     unread::note_gaps(&Evaluator::new(stacks, overrides), &mut report);
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
-    custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &mut report);
+    let permissions = Permissions { identities: &state, keys: &keys.wanted_keys };
+    custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &permissions, &mut report);
     consumers::note_data_copies(&Evaluator::new(stacks, overrides), &mut report);
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);
 

@@ -72,6 +72,7 @@ const TYPES: &[(Rule, &[&str])] = &[
             "AWS::Organizations::Policy",
             "AWS::ControlTower::LandingZone",
             "aws_controltower_landing_zone",
+            "aws_lambda_invocation",
             "awscc_controltower_landing_zone",
             "awscc_iam_role",
             "awscc_iam_user",
@@ -183,9 +184,8 @@ impl Rule {
             Self::Always(effect) => return Some(effect),
             Self::NestedStack | Self::Module => true,
             // Only the older controls have an identifier that names their purpose.
-            Self::Control => {
-                text("control_identifier").is_none_or(|id| !id.contains("/AWS-GR_") || id.contains("REGION"))
-            }
+            Self::Control => text("control_identifier")
+                .is_none_or(|id| !id.contains("/AWS-GR_") || id.contains("REGION") || id.ends_with('*')),
             Self::Embeds { property } => match text(property) {
                 Some(types) if !KEY_TYPES.iter().any(|start| types.contains(start)) => {
                     embeds_permissions(&types, text("desired_state").as_deref().unwrap_or(&types))

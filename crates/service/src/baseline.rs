@@ -9,6 +9,8 @@
 //!   *given* to this start.
 //! - Before a start changes a property, it makes its digest *pending*, which matches nothing. The next start therefore
 //!   finishes an interrupted one, even if the edit has been reverted in between.
+//! - A resource is *in doubt* while it differs from its file, and the API need not be the cause: the difference is older
+//!   than its baseline, or a start could not apply an edit. The failover check reports such a resource as a gap.
 //!
 //! The digests are not cryptographic, and anyone who can read the state can read them. Never define a property with a
 //! secret value.
@@ -37,6 +39,9 @@ pub const ITS_DEFINITION: &str = "its definition";
 
 /// The start of the `arn` of each entry that stores a resource's digests.
 const ENTRY_PREFIX: &str = "keyrum-baseline:";
+
+/// The start of the `arn` of each entry that marks a resource as in doubt. It has no digests.
+const DOUBT_PREFIX: &str = "keyrum-baseline:in doubt ";
 
 /// The digest of a property that a start may have changed, but has not finished.
 const PENDING: &str = "pending";
@@ -160,6 +165,10 @@ pub struct Baseline {
     postponed: BTreeSet<String>,
     /// The [marks](Self::mark) of this start, by resource.
     marks: BTreeMap<String, Digests>,
+    /// The resources that are stored as in doubt.
+    stored_doubts: BTreeSet<String>,
+    /// Whether each resource that this start has compared is still in doubt.
+    doubts: BTreeMap<String, bool>,
 }
 
 impl Baseline {
@@ -180,7 +189,14 @@ impl Baseline {
             given,
             postponed: BTreeSet::new(),
             marks: BTreeMap::new(),
+            stored_doubts: Self::doubts_in(state).map(str::to_owned).collect(),
+            doubts: BTreeMap::new(),
         }
+    }
+
+    /// Returns the resources that are in doubt.
+    pub fn doubts_in(state: &State) -> impl Iterator<Item = &str> {
+        state.stacks().iter().filter_map(|entry| entry.arn.strip_prefix(DOUBT_PREFIX))
     }
 
     /// Returns whether an entry of the record of stacks belongs to the baseline.
@@ -286,9 +302,30 @@ impl Baseline {
         }
     }
 
+    /// Returns whether only the API can have caused a resource's difference that is no edit.
+    pub fn explains_differences(&self, resource: &str) -> bool {
+        self.earlier.contains_key(resource) && !self.stored_doubts.contains(resource)
+    }
+
+    /// Puts or keeps a resource in doubt. Any other that this start defines or removes is no longer in doubt.
+    pub fn doubt(&mut self, resource: &str) {
+        self.doubts.insert(resource.to_owned(), true);
+    }
+
+    /// Starts a comparison of the cluster with the seed files, which finds all doubts again. That includes those about
+    /// resources that left their file before they got a baseline.
+    pub fn reconsider_doubts(&mut self) {
+        let without_baseline = self.stored_doubts.iter().filter(|resource| !self.earlier.contains_key(*resource));
+        self.doubts = without_baseline.map(|resource| (resource.clone(), false)).collect();
+    }
+
     /// Stores the digests of the new resources, and makes those of the edits pending. Call this before the first change.
     /// `further` has other properties that this start changes, each with its resource.
     pub async fn begin(&mut self, log: &LogClient, further: &[(String, String)]) -> Result<(), ServiceError> {
+        // Once a resource has its digests, only the doubt shows that its differences are older.
+        let new = self.doubts.iter().filter(|(resource, is_open)| **is_open && !self.stored_doubts.contains(*resource));
+        self.store_doubts(log, new.map(|(resource, _)| (resource.clone(), true)).collect()).await?;
+
         let pending = self.pending(further);
         self.store(log, pending).await
     }
@@ -296,7 +333,33 @@ impl Baseline {
     /// Stores the digests of the files. Call this after the last change.
     pub async fn finish(&mut self, log: &LogClient) -> Result<(), ServiceError> {
         let finished = self.finished();
-        self.store(log, finished).await
+        self.store(log, finished).await?;
+
+        let is_settled = |resource: &&String| match self.doubts.get(*resource) {
+            Some(is_open) => !is_open,
+            None => self.defines(resource) || self.edits(resource).has(DEFINITION),
+        };
+        let settled = self.stored_doubts.iter().filter(is_settled).map(|resource| (resource.clone(), false));
+        self.store_doubts(log, settled.collect()).await
+    }
+
+    /// Stores whether each of some resources is in doubt.
+    async fn store_doubts(&mut self, log: &LogClient, doubts: Vec<(String, bool)>) -> Result<(), ServiceError> {
+        if !log.has_feature(Feature::Stacks) {
+            return Ok(());
+        }
+
+        let mut entries = Vec::new();
+        for (resource, is_open) in doubts {
+            let arn = format!("{DOUBT_PREFIX}{resource}");
+            entries.push((arn.clone(), is_open.then(|| StackResource { arn, ..StackResource::default() })));
+            if is_open {
+                self.stored_doubts.insert(resource);
+            } else {
+                self.stored_doubts.remove(&resource);
+            }
+        }
+        log.record_stack_entries(entries).await
     }
 
     fn stored(&self, resource: &str) -> Option<&Digests> {
@@ -416,6 +479,8 @@ mod tests {
             given: [source.to_owned()].into(),
             postponed: BTreeSet::new(),
             marks: BTreeMap::new(),
+            stored_doubts: BTreeSet::new(),
+            doubts: BTreeMap::new(),
         }
     }
 

@@ -41,9 +41,9 @@ pub use domain_key::{DomainKeyError, DomainKeyStatus, DomainKeyVersionStatus};
 pub use error::ServiceError;
 pub use faults::propagation::{ChannelProgress, NextMessage, Propagation, PropagationQuery};
 pub use identities::{
-    AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError, IdentityFileStart,
-    IdentityReplication, IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities, declared_resource,
-    is_issued_token, undeclared_role_of,
+    AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError, IdentityFileLocation,
+    IdentityFileStart, IdentityReplication, IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities,
+    declared_resource, is_issued_token, undeclared_role_of,
 };
 pub use key_stores::backend::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 pub use keyrum_crypto::{AttestationError, AttestationRoots, EncryptionContext};

@@ -226,6 +226,42 @@ async fn a_policy_follows_the_stack_that_gave_it() {
     assert!(policies.contains(">guard<") && !policies.contains(">keys<"), "{policies}");
 }
 
+/// Catches the same two defects for a state's user, which is in a group of each of two templates.
+#[tokio::test]
+async fn a_members_policy_follows_the_stack_that_gave_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, contents: Value| {
+        std::fs::write(dir.path().join(name), contents.to_string()).unwrap();
+        format!("--seed-file={}", dir.path().join(name).display())
+    };
+    let document = json!({ "Statement": { "Effect": "Allow", "Action": "kms:*", "Resource": "*" } });
+    let group = |name: &str, policies: &[&str]| {
+        let policies = policies.iter().map(|name| json!({ "PolicyName": name, "PolicyDocument": document }));
+        let properties = json!({ "GroupName": name, "Policies": Value::from_iter(policies) });
+        json!({ "Resources": { "Group": { "Type": "AWS::IAM::Group", "Properties": properties } } })
+    };
+    let state = |has_policy: bool| {
+        let resources = [
+            ("aws_iam_user", json!({ "arn": "arn:aws:iam::000000000000:user/bob" })),
+            ("aws_iam_user_group_membership", json!({ "user": "bob", "groups": ["team", "other"] })),
+            ("aws_iam_user_policy", json!({ "user": "bob", "name": "revoked-own", "policy": document.to_string() })),
+        ];
+        let resources = resources[..2 + usize::from(has_policy)].iter().map(|(kind, attributes)| {
+            json!({ "mode": "managed", "type": kind, "name": "bob", "instances": [{ "attributes": attributes }] })
+        });
+        write("users.tfstate", json!({ "version": 4, "lineage": "a", "resources": Value::from_iter(resources) }))
+    };
+
+    let other = write("other.json", group("other", &["guard"]));
+    let template = group("team", &["kept", "revoked"]).to_string();
+    stop(start_with(dir.path(), &template, &[&state(true), &other]).await).await;
+
+    let dev = start_with(dir.path(), &group("team", &["kept"]).to_string(), &[&state(false)]).await;
+    let (_, shown) = run(&dev, "identity show bob");
+    let policies = ["team@kept", "other@guard", "team@revoked", "revoked-own"];
+    assert_eq!(policies.map(|name| shown.contains(name)), [true, true, false, false], "{shown}");
+}
+
 /// Catches a revocation that is undone when its key or role leaves the template and returns, and a deletion that an edit
 /// of `Enabled` cancels.
 #[tokio::test]

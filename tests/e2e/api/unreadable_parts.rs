@@ -1,4 +1,4 @@
-//! Restarts with files that no longer show a part of the deployment.
+//! Restarts with files that no longer show a part of the deployment, or that the cluster has not applied.
 
 use keyrum_tests::Dev;
 use serde_json::{Value, json};
@@ -116,5 +116,94 @@ async fn an_unknown_control_policy_stays_and_so_does_its_gap() {
         let is_unapplied = flags == ["--update-stacks=false"];
         assert_eq!(report.contains("Accepted with --accept-gap"), is_unapplied, "{content} {flags:?}: {report}");
         stop(dev).await;
+    }
+}
+
+/// Returns whether the failover check reports that the cluster may lack edits.
+fn lacks_edits(dev: &Dev) -> bool {
+    run(dev, "test settle");
+    run(dev, "failover check").1.contains("--accept-gap unapplied-edits")
+}
+
+/// Catches a check that passes what the files stopped saying before the first start that stored a baseline, at that start
+/// or a later one, and a gap for files that were not edited.
+#[tokio::test]
+async fn an_edit_from_before_the_upgrade_is_a_gap() {
+    let Some(previous_binary) = std::env::var_os("KEYRUM_FORMER_BIN") else {
+        keyrum_prerequisites::Prerequisite::Released.skip();
+        return;
+    };
+    let keys = "keys: [{id: mrk-1234abcd12ab34cd56ef1234567890ab, replicas: [eu-west-1]}]";
+    let role = ("aws_iam_role", "app", json!({ "arn": ROLE }));
+    let inline =
+        ("aws_iam_role_policy", "p", json!({ "role": "app", "name": "p", "policy": policy("Allow", "kms:*") }));
+    let state = plan(&[role.clone(), inline]);
+    let without_role = plan(&[
+        ("aws_sqs_queue", "q", json!({})),
+        ("aws_iam_group", "g", json!({ "arn": ROLE.replace("role", "group") })),
+    ]);
+
+    // The edited file, and whether its gap is there at two plain starts, and then with `--update-stacks`.
+    for (file, text, expected) in [
+        ("app.json", state.clone(), [false; 3]),
+        ("app.json", plan(&[role]), [true, true, false]),
+        ("app.json", without_role, [true, true, false]),
+        ("keys.yaml", keys.replace("eu-west-1", "ap-south-1"), [true; 3]),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, app, list] =
+            ["data", "app.json", "keys.yaml"].map(|name| dir.path().join(name).display().to_string());
+        let args = ["--nodes=1", "--data", &data, "--seed-file", &app, "--seed-file", &list];
+        std::fs::write(&app, &state).unwrap();
+        std::fs::write(&list, keys).unwrap();
+        stop(Dev::start_binary(previous_binary.as_ref(), &args).await).await;
+
+        std::fs::write(dir.path().join(file), &text).unwrap();
+        for (flags, expected) in [&[][..], &[], &["--update-stacks"]].into_iter().zip(expected) {
+            let dev = Dev::start(&[&args, flags].concat()).await;
+            assert_eq!(lacks_edits(&dev), expected, "{text} {flags:?}");
+            stop(dev).await;
+        }
+    }
+}
+
+/// Catches a check that passes although `--ignore-invalid-seed` has ignored a file that conflicts with the cluster.
+#[tokio::test]
+async fn an_ignored_conflict_is_a_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    for (spec, expected) in [("SYMMETRIC_DEFAULT", false), ("HMAC_256", true)] {
+        let keys = format!("keys: [{{id: mrk-1234abcd12ab34cd56ef1234567890ab, spec: {spec}, replicas: [eu-west-1]}}]");
+        let dev = start_with(dir.path(), &keys, &["--ignore-invalid-seed"]).await;
+        assert_eq!(lacks_edits(&dev), expected);
+        stop(dev).await;
+    }
+}
+
+/// Catches an `identity apply` that does not tell the cluster its file, or that a node of the previous release rejects.
+#[tokio::test]
+async fn an_applied_user_goes_with_its_file() {
+    let previous_binary = std::env::var_os("KEYRUM_FORMER_BIN");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("identities.toml").display().to_string();
+    let account = "[[account]]\nid = '111122223333'\n";
+    let start = async || {
+        std::fs::write(&file, account).unwrap();
+        start_with(dir.path(), "keys: []", &["--identities", &file]).await
+    };
+    let apply = |dev: &Dev| {
+        std::fs::write(&file, format!("{account}[[account.user]]\nname = 'eve'")).unwrap();
+        let (is_applied, output) =
+            run(dev, &format!("identity apply {}/data/../identities.toml", dir.path().display()));
+        assert!(is_applied && run(dev, "identity show eve").0, "{output}");
+    };
+
+    let dev = start().await;
+    apply(&dev);
+    stop(dev).await;
+    assert!(!run(&start().await, "identity show eve").0);
+
+    if let Some(binary) = previous_binary {
+        let data = dir.path().join("previous").display().to_string();
+        apply(&Dev::start_binary(binary.as_ref(), &["--nodes=1", "--data", &data]).await);
     }
 }

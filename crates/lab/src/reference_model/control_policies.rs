@@ -88,7 +88,8 @@ impl Model {
         tracing::info!("the organization becomes {organization}");
 
         let identities = serde_json::from_value(json!({ "organization": organization }));
-        let action = IdentityAction::Apply { identities: identities.expect("the form is valid"), replace: true };
+        let action =
+            IdentityAction::Apply { identities: identities.expect("the form is valid"), replace: true, file: None };
         let node = self.draw_any_node(RegionIndex::FIRST);
         let admin = (self.organization.connect_admin)(&self.host.world, node);
         if let Err(error) = admin.change_identities(&action).await {

@@ -14,18 +14,20 @@ use keyrum_types::{AccountId, partition_of};
 use super::inventory::{Entity, Holder, Inventory, ManagedPolicy};
 use super::repair::{allowing_nothing, make_readable, policy_concerns_kms, without_other_services};
 use super::report::{Definition, Report};
-use crate::catalog::{MANAGED_POLICY, ROLE, USER};
-use crate::holders::{CopyNames, HolderKind, HolderName, InlinePolicy, flatten};
+use crate::catalog::{Giver, MANAGED_POLICY, ROLE, USER};
+use crate::description::Description;
+use crate::holders::{CopyNames, HolderKind, HolderName, Holders, InlinePolicy, flatten};
 use crate::position::Position;
 use crate::skip::{Harmless, Kept, Part, Skip};
 
-/// Returns the inventory's managed policies, users and roles, in this order. `others` are the templates' identities.
-pub(super) fn build(inventory: &mut Inventory, others: &[(Position, Identity)]) -> Vec<(Position, Identity)> {
+/// Returns the inventory's managed policies, users and roles, in this order. Adds to the catalog of `templates` which of their
+/// stacks give policies to the members of their groups.
+pub(super) fn build(inventory: &mut Inventory, templates: &mut Description) -> Vec<(Position, Identity)> {
     join_template_groups(inventory);
     note_groups(inventory);
 
     let Inventory { holders, template_holders, policies, aws_documents, report, .. } = inventory;
-    let of_templates = others.iter().filter_map(|(_, identity)| match identity {
+    let of_templates = templates.identities.iter().filter_map(|(_, identity)| match identity {
         Identity::Policy(policy) => Some((policy.account, format!("{}{}", policy.path, policy.name))),
         _ => None,
     });
@@ -40,12 +42,21 @@ pub(super) fn build(inventory: &mut Inventory, others: &[(Position, Identity)]) 
         if !holder.is_created(&name) && !template_holders.contains_key(&name) {
             holder.inline.retain(|_, policy| policy_concerns_kms(&policy.document));
         }
-        builder.complete_policies(&name, &mut holder);
 
-        // A template's group does not show which stack has given it a policy.
-        if !holder.groups.keys().any(|group| template_holders.contains_key(group)) {
-            builder.report.add_givers(holder.givers(&holders[&name], |definition| definition.stack));
+        // No state gives a membership that a template has.
+        holder.groups.retain(|group, _| template_holders.get(&name).is_none_or(|it| !it.groups.contains_key(group)));
+        let mut givers = holder.givers(&holders[&name], |definition| definition.stack);
+        let mut of_templates = template_givers(&name, &holder, holders, template_holders);
+        let resolved = builder.complete_policies(&name, &mut holder);
+        for giver in givers.iter_mut().chain(&mut of_templates) {
+            if let Part::AttachedPolicy(Some(arn)) = &mut giver.part
+                && let Some(resolved) = resolved.get(arn)
+            {
+                arn.clone_from(resolved);
+            }
         }
+        builder.report.add_givers(givers);
+        templates.catalog.givers.append(&mut of_templates);
 
         if !holder.is_created(&name) {
             for (definition, policy) in holder.detached(|definition| builder.report.position(definition)) {
@@ -60,6 +71,28 @@ pub(super) fn build(inventory: &mut Inventory, others: &[(Position, Identity)]) 
 
     builder.identities.append(&mut principals);
     builder.identities
+}
+
+/// Returns the templates' stacks on which the inherited policies of a flattened user depend.
+fn template_givers(
+    name: &HolderName,
+    user: &Holder,
+    holders: &Holders<Definition>,
+    templates: &Holders<usize>,
+) -> Vec<Giver> {
+    let mut givers = Vec::new();
+    for (part, (group, original)) in &user.inherited {
+        let mut stacks = Vec::from_iter(templates.get(name).and_then(|user| user.groups.get(group)));
+
+        // `join_template_groups` has given a template's group another name, under which it has the template's policies.
+        let own_name = HolderName::of_arn(&holders[group].arn).filter(|own| own != group);
+        if let Some(group) = own_name.and_then(|name| templates.get(&name)) {
+            stacks.extend(group.definition_of(original));
+            stacks.extend(group.entity.as_ref().map(|entity| &entity.definition));
+        }
+        givers.extend(stacks.into_iter().map(|&stack| Giver { stack, owner: user.arn.clone(), part: part.clone() }));
+    }
+    givers
 }
 
 /// Connects the states to the templates' groups: their members get the policies that states give those groups, and the
@@ -80,7 +113,9 @@ fn join_template_groups(Inventory { holders, template_holders, .. }: &mut Invent
     let mut joined = Vec::new();
     for (user, holder) in holders.iter() {
         for (name, membership) in holder.groups.iter().filter(|(group, _)| is_new(user, group)) {
-            joined.extend(template_holders.get(name).map(|group| (user.clone(), group.policies_as(membership))));
+            joined.extend(
+                template_holders.get(name).map(|group| (user.clone(), group.policies_as(|_| membership.clone()))),
+            );
         }
     }
     for (user, group) in joined {
@@ -213,7 +248,8 @@ impl Builder<'_> {
     }
 
     /// Makes a holder's inline policies readable, and resolves its attached ones. Notes which resource has defined each.
-    fn complete_policies(&mut self, name: &HolderName, holder: &mut Holder) {
+    /// Returns the resolved ARNs, by those in the files.
+    fn complete_policies(&mut self, name: &HolderName, holder: &mut Holder) -> BTreeMap<String, String> {
         let principal = holder.is_created(name).then_some(holder.arn.as_str());
         let own_address =
             holder.entity.as_ref().map(|entity| &entity.definition.address).filter(|_| principal.is_some());
@@ -226,10 +262,15 @@ impl Builder<'_> {
             *document = self.readable(definition, principal, document);
         }
 
+        let mut arns = BTreeMap::new();
         for (arn, attachment) in std::mem::take(&mut holder.attached) {
-            let resolved = self.attachable(name.account, &holder.arn, &arn, &attachment, UnknownValue::Policy);
-            holder.attached.extend(resolved.map(|arn| (arn, attachment)));
+            if let Some(resolved) = self.attachable(name.account, &holder.arn, &arn, &attachment, UnknownValue::Policy)
+            {
+                holder.attached.insert(resolved.clone(), attachment);
+                arns.insert(arn, resolved);
+            }
         }
+        arns
     }
 
     /// Gives the own properties of a role or user the values with which it is created.

@@ -37,7 +37,7 @@ pub(super) struct Inventory {
     pub(super) listed_replicas: Vec<(Definition, KeyPlace)>,
     pub(super) holders: Holders<Definition>,
     /// The holders that templates define.
-    pub(super) template_holders: Holders<()>,
+    pub(super) template_holders: Holders<usize>,
     /// The last resource of its own that has given a holder a policy or group.
     pub(super) givers: BTreeMap<(HolderName, Held), Definition>,
     /// The removals of what another resource has given. One that no changed resource undoes is a gap.

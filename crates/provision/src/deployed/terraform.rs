@@ -98,6 +98,7 @@ impl<'a> Reading<'a> {
         if context.state.is_empty {
             inventory.report.empty_file(&file);
         }
+        self.note_commands(inventory);
         self.note_late_values(inventory);
         self.note_possible_gaps(inventory);
         context.note_data_copies(inventory);
@@ -154,6 +155,20 @@ impl<'a> Reading<'a> {
         }
     }
 
+    /// Adds a gap for each provisioner's command, which runs with the credentials of the deployment.
+    fn note_commands(&self, inventory: &mut Inventory) {
+        let Self(context) = self;
+        let reason = if context.state.is_plan {
+            "its provisioner runs a command, which may change keys or permissions"
+        } else {
+            "it may have a provisioner that changes keys or permissions, which only a plan shows"
+        };
+        for address in &context.state.commands {
+            let definition = Definition { stack: context.stack, address: address.clone() };
+            inventory.report.skip(&definition, Skip::permissions(None, reason));
+        }
+    }
+
     /// Adds a gap for each late policy document that could matter unseen, and one if policies are only predicted.
     fn note_late_values(&self, inventory: &mut Inventory) {
         let Self(context) = self;
@@ -186,7 +201,7 @@ impl<'a> Reading<'a> {
                 )
         };
         let instances = context.state.instances.iter().filter(|it| !is_recorded(it)).chain(&context.state.previous);
-        for address in instances.map(|instance| &instance.address).chain(&context.state.document_addresses) {
+        for address in instances.map(|instance| &instance.address).chain(&context.state.possible_gaps) {
             inventory.report.possible_gap(&Definition { stack: context.stack, address: address.clone() });
         }
         inventory.report.possible_gap(&context.whole_file());

@@ -85,8 +85,11 @@ pub(super) fn plan(
         if is_removed && let Err(cause) = removals.add(&arn, existing, identities) {
             differences.remarks.push(format!("it is no longer in the {noun}, but cannot be removed: {cause}"));
             baseline.postpone(resource.as_str());
+            baseline.doubt(resource.as_str());
         } else if differences.note(DEFINITION, format!("it is no longer in the {noun}; {effect}")) {
             stacks.remove(&arn);
+        } else if keep_reason.is_none() && !baseline.explains_differences(resource.as_str()) {
+            baseline.doubt(resource.as_str());
         }
         notice.add(&label, differences);
     }

@@ -84,6 +84,7 @@ impl<'d> Plan<'d> {
     ) -> Result<Self, SeedFileError> {
         // A second pass finds again what is still left.
         notice.left.clear();
+        baseline.reconsider_doubts();
         let identities = regions.home_state().clone();
         let now = identities.region_time(regions.home.system_time());
         let mut planner =
@@ -131,6 +132,9 @@ impl<'d> Planner<'d, '_> {
     fn report(&mut self, resource: &str, label: &str, differences: Differences) {
         let properties = differences.resolved.iter().map(|(property, _)| property.clone());
         self.changed.extend(properties.map(|property| (resource.to_owned(), property)));
+        if !differences.left.is_empty() && !self.baseline.explains_differences(resource) {
+            self.baseline.doubt(resource);
+        }
         self.notice.add(label, differences);
     }
 
@@ -208,6 +212,10 @@ impl<'d> Planner<'d, '_> {
             identity_update::update(&self.identities, existing, &wanted, stack_parts, self.replaced_ids, differences);
         if !self.regions.is_of_stack(existing) {
             if !differences.resolved.is_empty() || !differences.left.is_empty() {
+                let resource = CanonicalName::of_identity(existing);
+                if !differences.resolved.is_empty() || !self.baseline.explains_differences(resource.as_str()) {
+                    self.baseline.doubt(resource.as_str());
+                }
                 differences.leave_all();
                 let remark = format!("no {noun} created it; delete it, so that an update can create the {noun}'s");
                 differences.remarks.push(remark);
@@ -352,11 +360,32 @@ impl<'d> Planner<'d, '_> {
             };
             let aliases = comparison.other_aliases().filter(is_foreign);
             differences.remarks.extend(aliases.map(|alias| format!("{alias} is not in the file")));
+
+            // No record shows what a list had before its baseline, so anything further may have been removed from it.
+            if !self.baseline.explains_differences(&arn) {
+                let replicas =
+                    self.further_replicas(comparison).map(|it| format!("its replica in {it} is not in the file"));
+                differences.remarks.extend(replicas);
+                if !differences.remarks.is_empty() {
+                    self.baseline.doubt(&arn);
+                }
+            }
             differences.remarks.extend(comparison.material_remark());
             label = place_label(comparison.wanted_key);
         }
         self.report(&arn, &label, differences);
         update
+    }
+
+    /// Returns the Regions that have an enabled replica of a key, although its file gives them none.
+    fn further_replicas(&self, comparison: &Comparison<'_>) -> impl Iterator<Item = &Region> {
+        let seed = comparison.seed;
+        let is_first = comparison.wanted_key.region == seed.region;
+        let family = comparison.state.family(seed.key).filter(|_| is_first);
+        self.regions.states.iter().filter_map(move |(region, state)| {
+            let is_further = family?.roster.contains_key(region) && seed.regions().all(|listed| listed != region);
+            (is_further && state.key(seed.key)?.state == KeyState::Enabled).then_some(region)
+        })
     }
 
     /// Reports the differences of a key's aliases, and adds those that this start creates or moves to `settings`.

@@ -37,18 +37,26 @@ pub(super) fn note_data_copies<'a>(evaluator: &'a Evaluator<'a>, report: &mut Re
 /// judged only if a template defines the destination.
 fn has_unknown_copy(scope: Scope<'_>, resource: &Resource) -> bool {
     let is_unknown = |node: &TemplateNode, path: &[&str]| node.find(path).is_some_and(|it| it.require_known().is_err());
-    let replicas = scope.property(resource, "ReplicaRegions").ok().flatten();
-    let replication = scope.property(resource, "ReplicationConfiguration").ok().flatten();
+    let is_hidden = |node: &TemplateNode, path: &[&str]| node.find(path).is_some_and(|it| it.map().is_err());
+    let (Ok(replicas), Ok(replication)) =
+        (scope.property(resource, "ReplicaRegions"), scope.property(resource, "ReplicationConfiguration"))
+    else {
+        return true;
+    };
 
     let hides_secrets_key = |replica: &TemplateNode| {
-        is_unknown(replica, &[]) && (replica.map().is_err() || replica.find(&["KmsKeyId"]).is_some())
+        is_unknown(replica, &[]) && (is_hidden(replica, &[]) || replica.find(&["KmsKeyId"]).is_some())
     };
     let hides_buckets_key = |rule: &TemplateNode| {
-        is_unknown(rule, &["Destination", "EncryptionConfiguration"])
-            && text_at(rule, &["Destination", "Bucket"]).is_some_and(|arn| region_of_bucket(scope, arn).is_some())
+        let key = ["Destination", "EncryptionConfiguration"];
+        let is_in_doubt = is_unknown(rule, &key) || (rule.find(&key).is_some() && is_unknown(rule, &["Status"]));
+        let bucket = text_at(rule, &["Destination", "Bucket"]);
+        is_hidden(rule, &[])
+            || is_hidden(rule, &["Destination"])
+            || (is_in_doubt && bucket.is_some_and(|arn| region_of_bucket(scope, arn).is_some()))
     };
     replicas.iter().flat_map(TemplateNode::one_or_many).any(hides_secrets_key)
-        || replication.iter().flat_map(|it| it.one_or_many_of("Rules")).any(hides_buckets_key)
+        || replication.is_some_and(|it| is_hidden(&it, &[]) || it.one_or_many_of("Rules").iter().any(hides_buckets_key))
 }
 
 fn secret_copies(scope: Scope<'_>, secret: &Resource) -> Option<Vec<DataCopy>> {
@@ -93,7 +101,7 @@ fn region_of_bucket(scope: Scope<'_>, arn: &str) -> Option<Region> {
     let name = last_field_of(arn);
     let (owner, _) = scope.evaluator.resources().find(|(scope, resource)| {
         resource.kind == BUCKET
-            && scope.is_deployed(&resource.node).unwrap_or(false)
+            && scope.is_deployed(&resource.node).unwrap_or(true)
             && scope.reference(&resource.id, &resource.node.at).is_ok_and(|id| id.text().is_ok_and(|id| id == name))
     })?;
     Some(owner.stack.target.region.clone())

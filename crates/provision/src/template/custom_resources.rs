@@ -4,14 +4,15 @@
 //! common way to call ReplicateKey. The check must then report the key as unchecked, and not as lacking a replica.
 //!
 //! What the code does is judged from the texts of the resource and of its function: the calls that they name, and the
-//! keys that they refer to. A resource with neither, such as CDK's log retention, leaves no gap.
-//! CDK's `Custom::AWS` states its calls, so only those count.
+//! keys that they refer to. CDK's `Custom::AWS` states its calls, so only those count. Any other code may be in an archive, so
+//! a resource whose texts show nothing is still a gap, unless `handlers` finds that its role could change nothing.
 
 use std::collections::BTreeSet;
 
 use keyrum_control::failover::{GapKind, Note};
 
 use super::functions::{Evaluator, Scope};
+use super::handlers::{Permissions, may_be_change};
 use super::node::{TemplateNode, Value};
 use super::report::Report;
 use super::resource::is_valid_type;
@@ -32,6 +33,7 @@ const HARMLESS: &[&str] = &[
     "Custom::ECRAutoDeleteImages",
     "Custom::LogRetention",
     "Custom::DynamoDBReplica",
+    "Custom::CrossAccountZoneDelegation",
     "Custom::AWSCDK-EKS-Cluster",
     "Custom::AWSCDK-EKS-FargateProfile",
     "Custom::AWSCDK-EKS-HelmChart",
@@ -82,21 +84,11 @@ const CALLS: [(GapKind, &str, &[&str]); 3] = [
     ),
 ];
 
-/// Further calls that change a key. Other services share some of these names, so they count only as stated actions.
-const STATED_CALLS: &[&str] = &[
-    "schedulekeydeletion",
-    "cancelkeydeletion",
-    "tagresource",
-    "deletealias",
-    "retiregrant",
-    "deleteimportedkeymaterial",
-    "updateprimaryregion",
-    "disconnectcustomkeystore",
-];
-
-/// The calls of AWS Organizations that change which control policies apply. They count only as stated actions too.
-const ORGANIZATION_CALLS: &[&str] =
-    &["attachpolicy", "detachpolicy", "updatepolicy", "moveaccount", "enablepolicytype"];
+/// A call of CDK's AwsCustomResource, in lowercase.
+struct StatedCall {
+    service: String,
+    action: String,
+}
 
 /// Returns whether a type runs code that is not AWS's: that of a custom resource, or of a type in the registry.
 pub(super) fn is_custom(kind: &str) -> bool {
@@ -105,7 +97,7 @@ pub(super) fn is_custom(kind: &str) -> bool {
 }
 
 /// Adds a gap to the report for each custom resource that could matter. The keys must have been translated.
-pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
+pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, permissions: &Permissions<'_>, report: &mut Report) {
     let loaded = report.resources.values().flat_map(|resources| resources.values());
     let keys = loaded.filter(|resource| [KEY, REPLICA_KEY].contains(&resource.kind.as_str()));
     let key_ids = BTreeSet::from_iter(keys.filter_map(|key| Some(key.arn.rsplit_once('/')?.1.to_owned())));
@@ -123,25 +115,7 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
 
         let text = text_of(scope, resource);
         let keys = Vec::from_iter(key_ids.iter().filter(|id| text.contains(*id)).cloned());
-        let stated = stated_actions(scope, resource);
-        // Calls are spelled `ReplicateKey`, `replicate_key` or `replicate-key`. CreateKeyPair belongs to EC2.
-        let words =
-            stated.as_ref().unwrap_or(&text).to_ascii_lowercase().replace(['_', '-'], "").replace("keypair", " ");
-        let named = CALLS.iter().filter(|(.., calls)| calls.iter().any(|call| words.contains(call)));
-        let mut effects = Vec::from_iter(named.map(|(kind, effect, _)| (*kind, *effect)));
-        if effects.is_empty() && stated.is_some() && STATED_CALLS.iter().any(|call| words.contains(call)) {
-            effects.push((GapKind::KeySettings, "change or delete a key"));
-        }
-        if effects.is_empty() && stated.is_some() && ORGANIZATION_CALLS.iter().any(|call| words.contains(call)) {
-            effects.push((GapKind::Permissions, "change control policies"));
-        }
-
-        // CDK's `Custom::AWS` makes only the calls that it names. Other code can do anything with a key that it gets.
-        if effects.is_empty() && !keys.is_empty() && stated.is_none() && kind != "Custom::AWS" {
-            effects.push((GapKind::Key, "replicate the key that it refers to"));
-            effects.push((GapKind::KeySettings, "change the key that it refers to"));
-        }
-
+        let effects = effects_of(scope, resource, &text, !keys.is_empty(), permissions);
         if effects.is_empty() {
             report.skip_in(resource.stack, id, &node.at, Skip::harmless(Harmless::NotAboutKms));
         }
@@ -153,23 +127,59 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
     }
 }
 
-/// Returns the KMS, IAM and Organizations actions of CDK's AwsCustomResource, which can have any type. Returns `None` for another
-/// resource, and if a call cannot be read.
-fn stated_actions(scope: Scope<'_>, resource: &Resource) -> Option<String> {
-    let mut actions = None;
-    for event in ["Create", "Update", "Delete"] {
-        let Some(call) = scope.property(resource, event).ok()? else {
-            continue;
-        };
-        let service = call_member(&call, "service")?.to_ascii_lowercase();
-        let action = call_member(&call, "action")?;
+/// Returns what a custom resource may do, each with what that leaves unknown. `text` is that of [`text_of`].
+fn effects_of(
+    scope: Scope<'_>,
+    resource: &Resource,
+    text: &str,
+    names_key: bool,
+    permissions: &Permissions<'_>,
+) -> Vec<(GapKind, &'static str)> {
+    let stated = stated_calls(scope, resource);
+    let changes = Vec::from_iter(stated.iter().flatten().filter(|call| may_be_change(&call.service, &call.action)));
+    let words = match &stated {
+        Some(_) => String::from_iter(changes.iter().map(|call| format!("{} ", call.action))),
+        // Calls are spelled `ReplicateKey`, `replicate_key` or `replicate-key`. CreateKeyPair belongs to EC2.
+        None => text.to_ascii_lowercase().replace(['_', '-'], "").replace("keypair", " "),
+    };
+    let named = CALLS.iter().filter(|(.., calls)| calls.iter().any(|call| words.contains(call)));
+    let effects = Vec::from_iter(named.map(|(kind, effect, _)| (*kind, *effect)));
 
-        let actions = actions.get_or_insert_with(String::new);
-        if matches!(service.trim_start_matches("@aws-sdk/client-"), "kms" | "iam" | "organizations") {
-            *actions += &format!("{action} ");
+    if !effects.is_empty() || (stated.is_some() && changes.is_empty()) {
+        effects
+    } else if changes.iter().any(|call| call.service == "kms") {
+        vec![(GapKind::KeySettings, "change or delete a key")]
+    } else if changes.iter().any(|call| ["iam", "organizations"].contains(&call.service.as_str())) {
+        vec![(GapKind::Permissions, "change permissions")]
+    } else if names_key && stated.is_none() && resource.kind != "Custom::AWS" {
+        vec![
+            (GapKind::Key, "replicate the key that it refers to"),
+            (GapKind::KeySettings, "change the key that it refers to"),
+        ]
+    } else if permissions.is_harmless(scope, resource) {
+        Vec::new()
+    } else {
+        vec![(GapKind::Permissions, "change keys or permissions with the role of its function")]
+    }
+}
+
+/// Returns the calls of CDK's AwsCustomResource, which can have any type. Returns `None` for another resource, and if a
+/// call cannot be read.
+fn stated_calls(scope: Scope<'_>, resource: &Resource) -> Option<Vec<StatedCall>> {
+    let mut calls = Vec::new();
+    for event in ["Create", "Update", "Delete"] {
+        if let Some(call) = scope.property(resource, event).ok()? {
+            let service = call_member(&call, "service")?.to_ascii_lowercase();
+            let action = call_member(&call, "action")?.to_ascii_lowercase();
+            // Version 3 of the SDK calls an action `TagResourceCommand`, but SendCommand is an action's own name.
+            let plain = if action == "sendcommand" { &action } else { action.trim_suffix("command") };
+            calls.push(StatedCall {
+                service: service.trim_prefix("@aws-sdk/client-").to_owned(),
+                action: plain.to_owned(),
+            });
         }
     }
-    actions
+    (!calls.is_empty()).then_some(calls)
 }
 
 /// Returns a known member of a call, which is a mapping or a JSON text. Other parts of that text may be unknown.

@@ -3,7 +3,7 @@
 //!
 //! For example, a key policy may name a role whose own policy names the key. Keyrum computes IDs before it creates
 //! anything, so it loads both. AWS cannot create either one first, so the warning shows `Key -> Role -> Key`. Values
-//! that cannot be evaluated are ignored here.
+//! that cannot be evaluated are ignored here. Each warning is also a gap in the failover check.
 //!
 //! SAM, the Serverless Application Model, expands one definition, such as a function, into several resources.
 
@@ -87,7 +87,8 @@ pub(super) fn check<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Re
         let warning = format!(
             "CloudFormation could not create these stacks, whose imports form a circular dependency: {names}; remove one import"
         );
-        report.warn(&stacks[cycle[0]].template.at, warning);
+        let Stack { target, template, .. } = &stacks[cycle[0]];
+        report.undeployable(cycle[0], &target.name, &template.at, warning);
     }
     Ok(())
 }
@@ -107,7 +108,7 @@ fn find_exporters<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Expo
                     let warning = format!(
                         "CloudFormation would reject the export {name}, which the stack {other} already has; rename one"
                     );
-                    report.warn(&output.at, warning);
+                    report.undeployable(index, &name, &output.at, warning);
                 }
                 earlier.push(index);
             }
@@ -126,16 +127,18 @@ fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
         name.starts_with("AWS::") || resources.contains_key(name) || template.find(&["Parameters", name]).is_some()
     };
 
-    // Check each resource whose `Condition` is known to be true, and link it to the names that it refers to.
+    // Check each resource that may be deployed. Link one whose `Condition` is known to be true to the names that it refers to.
     let mut graph = Graph::new();
     let mut imports = BTreeSet::new();
     for (id, resource) in resources {
-        if !scope.is_deployed(&resource.node).unwrap_or(false) {
+        let is_deployed = scope.is_deployed(&resource.node).ok();
+        if is_deployed != Some(false) {
+            check_declaration(scope, resource, report);
+            check_nested_parameters(scope, resource, report);
+        }
+        if is_deployed != Some(true) {
             continue;
         }
-        // Check the form of its logical ID and type.
-        check_declaration(scope, resource, report);
-        check_nested_parameters(scope, resource, report);
 
         let references = References::of(scope, resource);
         for name in &references.names {
@@ -143,7 +146,7 @@ fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
                 let warning = format!(
                     "CloudFormation would reject {id}, because the template does not define {name}; correct the name"
                 );
-                report.warn(&resource.node.at, warning);
+                report.undeployable(resource.stack, id, &resource.node.at, warning);
             }
         }
         graph.insert(id.as_str(), references.names);
@@ -156,7 +159,8 @@ fn check_stack(scope: Scope<'_>, report: &mut Report) -> BTreeSet<String> {
             "CloudFormation would reject the circular dependency {}; remove one reference, or move a role's policy to an AWS::IAM::Policy",
             cycle.join(" -> ")
         );
-        report.warn(&resources[cycle[0]].node.at, warning);
+        let first = &resources[cycle[0]];
+        report.undeployable(first.stack, &first.id, &first.node.at, warning);
     }
     imports
 }
@@ -185,7 +189,7 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
             let warning = format!(
                 "CloudFormation would reject {id}, because its template has no parameter {name}; correct the name"
             );
-            report.warn(&passed.at, warning);
+            report.undeployable(resource.stack, id, &passed.at, warning);
         }
     }
 
@@ -195,7 +199,7 @@ fn check_nested_parameters(scope: Scope<'_>, resource: &Resource, report: &mut R
             let warning = format!(
                 "CloudFormation would reject {id}, because its parameter {name} has no value; pass one in `Parameters`"
             );
-            report.warn(&passed.at, warning);
+            report.undeployable(resource.stack, id, &passed.at, warning);
         }
     }
 }

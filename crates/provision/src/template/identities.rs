@@ -60,8 +60,8 @@ struct Translation<'a> {
 /// The managed policies, users and roles with their template lines, in an order in which they can be created.
 type Identities = Vec<(Position, Identity)>;
 
-/// Returns the identities, and the holders that the templates define.
-pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Result<(Identities, Holders<()>)> {
+/// Returns the identities, and the holders that the templates define, with the stack of each definition.
+pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Result<(Identities, Holders<usize>)> {
     let of_kind = |kind| resources.iter().filter(move |item| item.resource.kind == kind);
     let mut translation = Translation { report, holders: BTreeMap::new(), policies: BTreeMap::new() };
 
@@ -90,7 +90,7 @@ pub(super) fn translate(resources: &[Evaluated<'_>], report: &mut Report) -> Res
 
     let principals = translation.build_principals();
     let defined = translation.holders.into_iter().filter(|(_, holder)| holder.entity.is_some());
-    let defined = defined.map(|(name, holder)| (name, holder.policies_as(&()))).collect();
+    let defined = defined.map(|(name, holder)| (name, holder.policies_as(|place| place.stack))).collect();
     Ok((translation.policies.into_values().chain(principals).collect(), defined))
 }
 

@@ -32,6 +32,9 @@ use crate::position::Position;
 /// AddRoleToInstanceProfile. There, a placeholder matches no role, although the real value might have.
 const PASS_ROLE: &str = "iam:PassRole";
 
+/// The start of each placeholder.
+pub(super) const PLACEHOLDER_PREFIX: &str = "arn:aws:placeholder:::";
+
 /// A valid policy.
 pub(super) struct Document {
     /// The policy as JSON.
@@ -142,7 +145,7 @@ fn insert_placeholders(statement: &mut TemplateNode, placeholders: &mut BTreeSet
         let name = node.first_missing_or_derived().unwrap_or_default();
         placeholders.insert(name.to_owned());
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), ".");
-        node.at.text(format!("arn:aws:placeholder:::{name}"))
+        node.at.text(format!("{PLACEHOLDER_PREFIX}{name}"))
     };
 
     let Value::Map(fields) = &mut statement.value else {

@@ -6,6 +6,9 @@
 //! - A policy names a user or role that no template defines.
 //! - A key policy fails the *lockout safety check* of AWS KMS: it would not let the *deployer*, which is the principal
 //!   that creates the stack, call PutKeyPolicy afterwards.
+//!
+//! The first and the last are gaps in the failover check. The second is none, because the principal may exist, and the
+//! check tries each one that a key policy names.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +68,12 @@ pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mu
             if let Some(rules) = iam_rules
                 && let Err(error) = check_for_iam(&document.text, rules)
             {
-                report.warn(&node.at, format!("IAM would reject this policy of {id}: {error}"));
+                report.undeployable(
+                    item.resource.stack,
+                    id,
+                    &node.at,
+                    format!("IAM would reject this policy of {id}: {error}"),
+                );
             }
 
             let policy = RawPolicy::parse(&document.text).unwrap_or_default();
@@ -81,7 +89,7 @@ pub(super) fn check(resources: &[Evaluated<'_>], identities: &State, report: &mu
                     "the policy of {id} would fail the lockout safety check of AWS KMS; allow kms:PutKeyPolicy for the \
                      account, or for the principal that deploys the stack"
                 );
-                report.warn(&node.at, warning);
+                report.undeployable(item.resource.stack, id, &node.at, warning);
             }
         }
     }

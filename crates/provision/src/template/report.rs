@@ -44,8 +44,15 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn warn(&mut self, at: &Position, text: String) {
+    /// Works like [`skip_in`](Self::skip_in), and also prints a warning.
+    pub(super) fn skip_with_warning(&mut self, stack: usize, name: &str, at: &Position, skip: Skip, text: String) {
         self.catalog.warnings.push((at.clone(), text));
+        self.skip_in(stack, name, at, skip);
+    }
+
+    /// Warns that the deployment would fail. That is a gap, because AWS will not have what Keyrum has loaded.
+    pub(super) fn undeployable(&mut self, stack: usize, name: &str, at: &Position, text: String) {
+        self.skip_with_warning(stack, name, at, Skip::permissions(None, text.trim_end_matches('.')), text);
     }
 
     /// Records that a resource is not loaded, wholly or in part. The summary lists it under `label`.

@@ -9,7 +9,7 @@ use super::functions::Scope;
 use super::node::{Result, TemplateNode, Value};
 use super::report::Report;
 use super::stacks::{Resource, SAM_TRANSFORM};
-use crate::skip::{Kept, Skip};
+use crate::skip::{Harmless, Kept, Skip};
 
 const ATTRIBUTES: &[&str] = &[
     "Type",
@@ -39,7 +39,13 @@ pub(super) fn check_attributes(resource: &Resource, report: &mut Report) -> Resu
             return Err(field.unknown_field(name, ATTRIBUTES));
         }
         let warning = format!("`{name}` beside `Type` has no effect; move it into `Properties`, or remove it");
-        report.warn(&field.at, warning);
+        report.skip_with_warning(
+            resource.stack,
+            &resource.id,
+            &field.at,
+            Skip::harmless(Harmless::NoEffectInAws),
+            warning,
+        );
     }
     Ok(())
 }
@@ -61,24 +67,31 @@ pub(super) fn check_declaration(scope: Scope<'_>, resource: &Resource, report: &
 
     // A generated role's ID is its owner's with a suffix, so the warning about the owner is enough.
     if !is_word(id) && resource.sam_owner.is_none() {
-        report.warn(at, format!("CloudFormation would reject the logical ID {id:?}; use only letters and digits"));
+        let text = format!("CloudFormation would reject the logical ID {id:?}; use only letters and digits");
+        report.undeployable(resource.stack, id, at, text);
     }
 
     if !is_valid_type(kind) {
         let text = format!(
             "{id} is not loaded, and CloudFormation would reject its type {kind:?}; write a type such as AWS::KMS::Key"
         );
-        report.warn(at, text.clone());
         // It may have been meant as a policy, so list it among the resources that could deny what Keyrum allows.
         let kept = Kept::Declaration(scope.stack.target.clone(), id.clone());
-        report.skip_in(resource.stack, id, at, Skip::permissions(None, text).keeping([kept]));
+        report.skip_with_warning(resource.stack, id, at, Skip::permissions(None, &text).keeping([kept]), text);
     }
 
     if kind.starts_with("AWS::Serverless::") && !scope.stack.uses_sam() {
-        report.warn(
-            at,
-            format!("CloudFormation would reject the type {kind}; add `Transform: {SAM_TRANSFORM}` to the template"),
-        );
+        let text =
+            format!("CloudFormation would reject the type {kind}; add `Transform: {SAM_TRANSFORM}` to the template");
+        report.undeployable(resource.stack, id, at, text);
+    }
+
+    if ["AWS::Serverless::Function", "AWS::Serverless::StateMachine"].contains(&kind.as_str())
+        && node.find(&["Properties", "Role"]).is_none()
+        && scope.stack.resources.get(&format!("{id}Role")).is_some_and(|role| role.sam_owner.is_none())
+    {
+        let text = format!("SAM would reject {id}, because its generated role has the ID of {id}Role; set its `Role`");
+        report.undeployable(resource.stack, id, at, text);
     }
 }
 

@@ -119,6 +119,15 @@ fn role_tags<'a>(scope: Scope<'a>, resource: &'a Resource, sam_tag: &str) -> Res
     Ok(tags)
 }
 
+/// Returns whether a value is `AWS::NoValue` under some outcome of its unknown conditions.
+fn may_be_absent(scope: Scope<'_>, node: &TemplateNode) -> bool {
+    let [condition, then, otherwise] = node.one_or_many_of("Fn::If") else {
+        return scope.evaluate(node).is_ok_and(|value| value.is_null());
+    };
+    let outcome = scope.condition(condition).ok();
+    (outcome != Some(false) && may_be_absent(scope, then)) || (outcome != Some(true) && may_be_absent(scope, otherwise))
+}
+
 /// Returns a generated role with the properties of an `AWS::IAM::Role`, or `None` if its owner names its own role.
 pub(super) fn role<'a>(
     scope: Scope<'a>,
@@ -128,6 +137,15 @@ pub(super) fn role<'a>(
 ) -> Result<Option<Evaluated<'a>>> {
     let at = &resource.node.at;
     if scope.property(resource, "Role")?.is_some() {
+        let may_be_generated = resource.node.find(&["Properties", "Role"]).is_some_and(|it| may_be_absent(scope, it));
+        if may_be_generated && resource.node.find(&["Properties", "Policies"]).is_some() {
+            let reason = format!(
+                "It is unknown whether SAM generates {}; supply its condition with --seed-parameter",
+                resource.id
+            );
+            let kept = Kept::Declaration(scope.stack.target.clone(), resource.id.clone());
+            report.skip(resource, "its condition is unknown", Skip::permissions(None, reason).keeping([kept]));
+        }
         return Ok(None);
     }
     check_attributes(resource, report)?;

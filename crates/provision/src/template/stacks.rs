@@ -130,11 +130,20 @@ pub(super) struct Loader<'a> {
     pub(super) reader: Reader,
     /// The index of the seed file that is being read. The caller increments it after each seed file.
     pub(super) seed_file: usize,
+    /// The first stack of each cloud assembly that lacks the results of lookups, with the manifest's list of those.
+    pub(super) incomplete: Vec<(usize, Position)>,
 }
 
 impl<'a> Loader<'a> {
     pub(super) fn new(overrides: &'a Overrides<'a>) -> Self {
-        Self { overrides, stacks: Vec::new(), files_read: 0, reader: Reader::default(), seed_file: 0 }
+        Self {
+            overrides,
+            stacks: Vec::new(),
+            files_read: 0,
+            reader: Reader::default(),
+            seed_file: 0,
+            incomplete: Vec::new(),
+        }
     }
 
     /// Reads and parses a file. `named_at` is the line that refers to it, where a failure to read it is reported.
@@ -152,6 +161,8 @@ impl<'a> Loader<'a> {
     /// account and Region of a stack whose manifest entry leaves them open.
     pub(super) fn add_assembly(&mut self, dir: &Path, defaults: &Target, named_at: &Position) -> Result<()> {
         let manifest = self.read(&dir.join("manifest.json"), named_at)?;
+        let first_stack = self.stacks.len();
+
         // An artifact is an entry of the manifest. Only stacks and nested assemblies, such as CDK stages, matter here.
         for (id, artifact) in manifest.require("artifacts")?.map()? {
             let kind = artifact.require("type")?.text()?;
@@ -166,6 +177,12 @@ impl<'a> Loader<'a> {
                 target.apply_pseudo_parameters(self.overrides, &template.at)?;
                 self.add_stack(template, target, None)?;
             }
+        }
+
+        if let Some(lookup) = manifest.one_or_many_of("missing").iter().find(|lookup| !is_harmless_lookup(lookup))
+            && first_stack < self.stacks.len()
+        {
+            self.incomplete.push((first_stack, lookup.at.clone()));
         }
         Ok(())
     }
@@ -225,6 +242,20 @@ impl<'a> Loader<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns whether an entry of a manifest's `missing` looks up something that no policy about KMS can name.
+fn is_harmless_lookup(lookup: &TemplateNode) -> bool {
+    const PROVIDERS: [&str; 7] = [
+        "ami",
+        "availability-zones",
+        "endpoint-service-availability-zones",
+        "hosted-zone",
+        "load-balancer",
+        "load-balancer-listener",
+        "security-group",
+    ];
+    matches!(lookup.text_of("provider"), Ok(Some(provider)) if PROVIDERS.contains(&provider))
 }
 
 /// Reads the name, environment and tags of a stack in a manifest.
@@ -303,7 +334,8 @@ fn take_resources(template: &mut TemplateNode, stack: usize) -> Result<BTreeMap<
         };
         let may_lack_role = node.find(&["Properties", "Role"]).is_none_or(|role| role.find(&["Fn::If"]).is_some());
         if owner.is_some() && may_lack_role {
-            // If the template defines `{id}Role` itself, the sorted loop reaches it later, and replaces this role.
+            // If the template defines `{id}Role` itself, the sorted loop reaches it later, and replaces this role. SAM
+            // rejects that, as `resource` reports.
             add(format!("{id}Role"), ROLE, owner);
         }
     }

@@ -8,6 +8,8 @@ use std::path::Path;
 use super::*;
 use crate::description::WantedState;
 
+mod skips;
+
 /// Translates a template or directory, and returns the report, seeds and policies as text, or else the error.
 fn describe(path: &Path, text: Option<&str>, parameters: &[&str]) -> String {
     let parameters: Vec<_> = parameters
@@ -421,6 +423,7 @@ fn undeployable_templates_get_a_warning() {
         let text = describe(Path::new("app.yaml"), Some(&template), &[]);
         assert_eq!(text.matches("warning").count(), expected.iter().count(), "{text}");
         assert!(text.contains(expected.unwrap_or("enabled=true")), "{text}");
+        assert_eq!(text.contains("{gap:"), expected.is_some() && admin != outside, "{text}");
     }
 }
 
@@ -505,7 +508,7 @@ Resources: {Key: {Type: AWS::KMS::Key, Properties: {Description: !ImportValue sh
 Outputs: {{Name: {{Value: a, Export: {{Name: {export}}}}}}}"
         );
         let text = describe(&dir.path().join("app.yaml"), Some(&parent), &[]);
-        assert_eq!(text.contains("warning"), expected.is_some(), "{text}");
+        assert_eq!([text.contains("warning"), text.contains("{gap:")], [expected.is_some(); 2], "{text}");
         assert!(text.contains(expected.unwrap_or("stack app-Child")), "{text}");
     }
 }
@@ -529,7 +532,13 @@ fn custom_resources_leave_a_gap_where_they_can_matter() {
             "{Type: Custom::AWS, Properties: {Create: !Sub 'replicateKey ${Key} ${Required}'}}",
             Some("kind:key,keys:[mrk-"),
         ),
-        ("{Type: Custom::AWS, Properties: {Create: !Sub 'describeKey ${Key}'}}", None),
+        (
+            r#"{Type: Custom::AWS, Properties: {Create: !Sub '{"service":"KMS","action":"describeKey","a":"${Key}"}'}}"#,
+            None,
+        ),
+        ("{Type: Custom::AWS, Properties: {Create: !Ref Required}}", Some("kind:permissions")),
+        ("{Type: Custom::AWS, Properties: {Create: {service: Lambda, action: invoke}}}", Some("kind:permissions")),
+        ("{Type: Custom::AWS, Properties: {Create: {service: IAM, action: deleteRole}}}", Some("kind:permissions")),
         ("{Type: Custom::Thing, Properties: {Key: !GetAtt Key.Arn}}", Some("kind:key-settings,keys:[mrk-")),
         ("{Type: Custom::Thing, Properties: {ServiceToken: !GetAtt Fn.Arn}}", Some("kind:key,keys:[]")),
         (
@@ -543,7 +552,7 @@ fn custom_resources_leave_a_gap_where_they_can_matter() {
             Some("kind:permissions"),
         ),
         ("{Type: Acme::Keys::Copy, Properties: {Key: !GetAtt Key.Arn}}", Some("kind:key,")),
-        ("{Type: Acme::Monitors::Monitor}", None),
+        ("{Type: Acme::Monitors::Monitor}", Some("kind:permissions")),
         ("{Type: Acme::Security::Role::MODULE}", Some("kind:permissions")),
         (
             "{Type: AWS::SecretsManager::Secret, Properties: {ReplicaRegions: [{Region: eu-west-1, KmsKeyId: !Ref Required}]}}",

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyrum_service::{
-    AccessKeyPlan, AccountPlan, IdentityError, IdentityFileStart, IdentityReport, RolePlan, Service, ServiceError,
-    UserPlan,
+    AccessKeyPlan, AccountPlan, IdentityError, IdentityFileLocation, IdentityFileStart, IdentityReport, RolePlan,
+    Service, ServiceError, UserPlan,
 };
 use keyrum_state::{IdentityName, Organization, Refusal};
 use keyrum_types::{AccountId, PrincipalError, PrincipalName};
@@ -304,15 +304,17 @@ fn policy_texts(documents: &BTreeMap<String, Document>) -> BTreeMap<String, Stri
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
 #[expect(missing_docs, reason = "the comments of the enum and its variants describe the fields")]
 pub enum IdentityAction {
-    /// Creates the identities of a file. With `replace`, it also overwrites those that differ.
+    /// Creates the identities of a file. With `replace`, it also overwrites those that differ, and remembers their `file`.
     Apply {
         identities: IdentitiesForm,
         #[serde(default)]
         replace: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        file: Option<IdentityFileLocation>,
     },
     /// Applies a file at a start: creates what is new and, with `applies_edits`, applies what has changed in the file
-    /// since the last start. `file` is its path. A node that is started on its own omits the directory, and sets `node`.
-    Load { identities: IdentitiesForm, file: String, node: Option<String>, applies_edits: bool },
+    /// since the last start. A node that is started on its own sets `node`.
+    Load { identities: IdentitiesForm, file: IdentityFileLocation, node: Option<String>, applies_edits: bool },
     /// Deletes an identity. The name can also be the organization's ID.
     Delete { name: String },
     /// Generates an access key for a user, or for an account's root user.
@@ -387,15 +389,19 @@ pub(crate) fn identity_of(principal: &PrincipalName) -> Option<IdentityName> {
 pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<Value, AdminError> {
     let mut response = IdentityChange::default();
     let changed_identities = match action {
-        IdentityAction::Apply { identities, replace } => {
+        IdentityAction::Apply { identities, replace, file } => {
             let (plan, organization) = plan_for(service, &identities)?;
-            let report = service.identities().apply_identities(&plan, organization.as_ref(), replace).await?;
+            let (manager, organization) = (service.identities(), organization.as_ref());
+            let report = match file {
+                Some(file) if replace => Box::pin(manager.apply_identity_file(&plan, organization, &file)).await?,
+                _ => Box::pin(manager.apply_identities(&plan, organization, replace)).await?,
+            };
             response.applied = Some(summary_of(&report));
             report.changed()
         }
         IdentityAction::Load { identities, file, node, applies_edits } => {
             let (plan, organization) = plan_for(service, &identities)?;
-            let start = IdentityFileStart { file: &file, node: node.as_deref(), applies_edits };
+            let start = IdentityFileStart { file, node: node.as_deref(), applies_edits };
             let report = Box::pin(service.identities().load_identities(&plan, organization.as_ref(), &start)).await?;
             response.applied = Some(summary_of(&report));
             report.changed()

@@ -52,8 +52,8 @@ pub use credentials::{CredentialError, Credentials, Secret, is_issued_token};
 pub(crate) use credentials::{UnsealedAccessKey, caller_of_root, caller_of_session, caller_of_user};
 pub(crate) use ids::generate_access_key_id;
 pub use plan::{
-    AccessKeyPlan, AccountPlan, IdentityFileStart, IdentityReport, RolePlan, UserPlan, check_identities,
-    declared_resource,
+    AccessKeyPlan, AccountPlan, IdentityFileLocation, IdentityFileStart, IdentityReport, RolePlan, UserPlan,
+    check_identities, declared_resource,
 };
 use reads::ABSENT_REVISION;
 pub(crate) use reads::IdentityReads;

@@ -6,6 +6,7 @@
 mod edits;
 mod load;
 mod organization;
+mod sources;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -22,10 +23,14 @@ use zeroize::Zeroizing;
 
 pub use self::edits::declared_resource;
 pub use self::load::IdentityFileStart;
+pub use self::sources::IdentityFileLocation;
 use super::{IdentityError, NewAccessKey};
 use crate::bulk_load::{PROPOSAL_BATCH_SIZE, empty_state};
 use crate::identities::IdentityManager;
 use crate::request::policy_errors::PolicyTexts;
+
+/// The name of the difference in an identity's access keys.
+const ACCESS_KEYS: &str = "access_keys";
 
 /// The desired state of an account, with its users and roles.
 pub struct AccountPlan {
@@ -328,6 +333,28 @@ impl IdentityManager {
         organization: Option<&Organization>,
         replace: bool,
     ) -> Result<IdentityReport, IdentityError> {
+        self.apply_plan(plan, organization, replace, None).await
+    }
+
+    /// Works like [`apply_identities`](Self::apply_identities) with `replace`, and remembers the plan's file. A start with
+    /// that file then removes what has left it since.
+    pub async fn apply_identity_file(
+        &self,
+        plan: &[AccountPlan],
+        organization: Option<&Organization>,
+        file: &IdentityFileLocation,
+    ) -> Result<IdentityReport, IdentityError> {
+        let replace = true;
+        self.apply_plan(plan, organization, replace, Some(file)).await
+    }
+
+    async fn apply_plan(
+        &self,
+        plan: &[AccountPlan],
+        organization: Option<&Organization>,
+        replace: bool,
+        file: Option<&IdentityFileLocation>,
+    ) -> Result<IdentityReport, IdentityError> {
         // Other Regions would treat the new roles as undeclared. A cluster must still start with its file.
         if replace {
             self.check_no_outage()?;
@@ -359,6 +386,10 @@ impl IdentityManager {
             }
             Err(refusal) => return Err(IdentityError::PlanRejected(refusal)),
         }
+        let mut baseline = match file {
+            Some(file) => Some(self.begin_overwrite(&state, &all, file).await?),
+            None => None,
+        };
         drop(state);
 
         self.applied_identities.store(0, Ordering::Relaxed);
@@ -383,6 +414,10 @@ impl IdentityManager {
         for batch in roles.chunks(PROPOSAL_BATCH_SIZE) {
             let binding = batch.iter().map(|role| self.bind_trust_policy(role));
             join_all(binding).await.into_iter().collect::<Result<(), _>>()?;
+        }
+
+        if let Some(baseline) = &mut baseline {
+            baseline.finish(&self.log).await?;
         }
 
         // A new Region waits for its identities before it serves requests. Record that it has them.
@@ -567,7 +602,7 @@ impl IdentityManager {
                 None => false,
             };
         }
-        compare("access_keys", same_keys);
+        compare(ACCESS_KEYS, same_keys);
 
         Ok(differing)
     }

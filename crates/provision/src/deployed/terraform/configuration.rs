@@ -72,6 +72,13 @@ struct Resource {
     provider_config_key: Option<String>,
     #[serde(default)]
     expressions: References,
+    provisioners: Option<Vec<Provisioner>>,
+}
+
+/// A provisioner, without its command, which can have secrets.
+#[derive(Deserialize)]
+struct Provisioner {
+    r#type: String,
 }
 
 /// The references of each path that is set. Constants can be secrets, and are dropped.
@@ -215,6 +222,12 @@ impl<'c> Index<'c> {
 
     pub(super) fn provider_of(&self, address: &str) -> Option<String> {
         self.resources.get(&without_indexes(address))?.provider_config_key.clone()
+    }
+
+    /// Returns whether an instance's provisioners run a command, or `None` if the configuration lacks its resource.
+    pub(super) fn runs_command(&self, address: &str) -> Option<bool> {
+        let provisioners = &self.resources.get(&without_indexes(address))?.provisioners;
+        Some(provisioners.iter().flatten().any(|provisioner| provisioner.r#type != "file"))
     }
 
     /// Notes which data sources a planned instance refers to.

@@ -121,10 +121,13 @@ pub(in crate::deployed) struct State {
     pub(super) organization: Vec<Instance>,
     /// The policy documents that a plan evaluates only when it is applied, by address.
     pub(super) late_documents: BTreeMap<String, LateDocument>,
-    /// The addresses of all policy documents.
-    pub(super) document_addresses: BTreeSet<String>,
+    /// The addresses of all policy documents and hosts of provisioners, which another plan or state may have as gaps.
+    pub(super) possible_gaps: BTreeSet<String>,
     /// The reason for each new key that is not loaded because the cluster cannot have its Region, by address.
     pub(super) excluded_keys: BTreeMap<String, String>,
+    /// The addresses of the instances whose provisioners run a command. A state shows no provisioners, so it has those
+    /// that probably do.
+    pub(super) commands: BTreeSet<String>,
     /// The number of managed resources of other types.
     pub(super) skipped: usize,
     /// Whether planning failed, so that changes may be missing.
@@ -222,30 +225,36 @@ struct Change {
 trait Typed {
     fn mode_and_type(&self) -> (&str, &str);
 
-    /// Returns the address of a change after which the instance exists.
-    fn planned_address(&self) -> Option<&str> {
+    /// Returns the address of an instance in `show -json`, unless a change deletes it.
+    fn address(&self) -> Option<&str>;
+}
+
+impl Typed for RawResource {
+    fn mode_and_type(&self) -> (&str, &str) {
+        (&self.mode, &self.r#type)
+    }
+
+    fn address(&self) -> Option<&str> {
         None
     }
 }
 
-macro_rules! typed {
-    ($($resource:ty),*) => {
-        $(impl Typed for $resource {
-            fn mode_and_type(&self) -> (&str, &str) {
-                (&self.mode, &self.r#type)
-            }
-        })*
-    };
-}
+impl Typed for ShownResource {
+    fn mode_and_type(&self) -> (&str, &str) {
+        (&self.mode, &self.r#type)
+    }
 
-typed!(RawResource, ShownResource);
+    fn address(&self) -> Option<&str> {
+        Some(&self.address)
+    }
+}
 
 impl Typed for ResourceChange {
     fn mode_and_type(&self) -> (&str, &str) {
         (&self.mode, &self.r#type)
     }
 
-    fn planned_address(&self) -> Option<&str> {
+    fn address(&self) -> Option<&str> {
         (self.change.actions != ["delete"]).then_some(self.address.as_str())
     }
 }
@@ -253,7 +262,7 @@ impl Typed for ResourceChange {
 /// A resource, or only its mode and address if Keyrum does not read its type.
 enum Kept<T> {
     Relevant(Kind, Box<T>),
-    Other { is_data: bool, planned_address: Option<String> },
+    Other { is_data: bool, address: Option<String> },
 }
 
 impl<'de, T: Deserialize<'de> + Typed> Deserialize<'de> for Kept<T> {
@@ -263,7 +272,7 @@ impl<'de, T: Deserialize<'de> + Typed> Deserialize<'de> for Kept<T> {
         let is_data = mode == "data";
         Ok(match Kind::of(name, is_data) {
             Some(kind) => Self::Relevant(kind, Box::new(resource)),
-            None => Self::Other { is_data, planned_address: resource.planned_address().map(str::to_owned) },
+            None => Self::Other { is_data, address: resource.address().map(str::to_owned) },
         })
     }
 }
@@ -341,11 +350,14 @@ impl State {
             let configuration = file.configuration.unwrap_or_default();
             state.provider_regions = configuration.provider_regions(&file.variables.unwrap_or_default());
             state.apply_changes(file.resource_changes.unwrap_or_default(), &configuration);
+        } else {
+            let hosts = state.instances.iter().filter(|instance| instance.kind == Kind::ProvisionerHost);
+            state.commands = hosts.map(|host| host.address.clone()).collect();
         }
 
         // The resources that use an evaluated document have its text.
-        let documents = state.instances.extract_if(.., |instance| instance.kind == Kind::PolicyDocument);
-        state.document_addresses = documents.map(|document| document.address).collect();
+        let is_unused = |instance: &mut Instance| matches!(instance.kind, Kind::PolicyDocument | Kind::ProvisionerHost);
+        state.possible_gaps = state.instances.extract_if(.., is_unused).map(|instance| instance.address).collect();
         state.consumers = state.instances.extract_if(.., |instance| instance.kind.is_consumer()).collect();
         let is_of_organization = |instance: &Instance| matches!(instance.kind, Kind::Organization(_));
         state.organization = state.instances.extract_if(.., |instance| is_of_organization(instance)).collect();
@@ -439,6 +451,7 @@ impl State {
         let planned = plan.instances.iter().chain(&plan.previous);
         let addresses = BTreeSet::from_iter(planned.map(|instance| instance.address.as_str()));
         self.instances.retain(|instance| !addresses.contains(instance.address.as_str()));
+        self.commands.clear();
         self.consumers.clear();
         self.organization.clear();
     }
@@ -475,10 +488,12 @@ impl State {
     fn count_if_skipped<T>(&mut self, resource: Kept<T>) -> Option<(Kind, T)> {
         match resource {
             Kept::Relevant(kind, resource) => {
-                self.skipped += usize::from(kind.is_consumer());
+                self.skipped += usize::from(kind.is_consumer() || kind == Kind::ProvisionerHost);
                 Some((kind, *resource))
             }
-            Kept::Other { is_data, .. } => {
+            Kept::Other { is_data, address } => {
+                // `apply_changes` keeps those that have a provisioner.
+                self.commands.extend(address.filter(|_| self.is_plan).map(|it| escape_for_terminal(&it).into_owned()));
                 self.skipped += usize::from(!is_data);
                 None
             }
@@ -489,10 +504,13 @@ impl State {
     fn apply_changes(&mut self, changes: Vec<Kept<ResourceChange>>, configuration: &Configuration) {
         let mut configured = configuration.index();
         let planned = changes.iter().filter_map(|change| match change {
-            Kept::Relevant(_, change) => change.planned_address(),
-            Kept::Other { planned_address, .. } => planned_address.as_deref(),
+            Kept::Relevant(_, change) => change.address(),
+            Kept::Other { address, .. } => address.as_deref(),
         });
-        planned.for_each(|address| configured.note_uses_by(address));
+        for address in planned {
+            configured.note_uses_by(address);
+            self.commands.insert(escape_for_terminal(address).into_owned());
+        }
 
         let mut instances = BTreeMap::from_iter(self.instances.drain(..).map(|it| (it.address.clone(), it)));
         for change in changes {
@@ -533,6 +551,13 @@ impl State {
         for instance in self.instances.iter_mut().chain(&mut self.previous) {
             instance.provider = configured.provider_of(&instance.address);
         }
+
+        // An instance that the plan deletes counts too, because a provisioner can run at its destruction.
+        self.commands.extend(self.instances.iter().chain(&self.previous).map(|instance| instance.address.clone()));
+        self.commands.retain(|address| configured.runs_command(address) == Some(true));
+        let hosts = self.instances.iter().filter(|instance| instance.kind == Kind::ProvisionerHost);
+        let unconfigured = hosts.map(|host| host.address.clone()).filter(|it| configured.runs_command(it).is_none());
+        self.commands.extend(unconfigured);
 
         for (address, document) in &mut self.late_documents {
             document.has_hidden_use = !configured.shows_use_of(address);

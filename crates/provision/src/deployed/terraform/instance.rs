@@ -39,6 +39,8 @@ pub(super) enum Kind {
     Bucket,
     BucketEncryption,
     BucketReplication,
+    /// A resource that does nothing itself, and usually exists for its provisioners.
+    ProvisionerHost,
     /// `aws_organizations_policy`, which may also be about tags or backups.
     ControlPolicy,
     Organization(OrganizationPart),
@@ -83,6 +85,7 @@ impl Kind {
             "aws_s3_bucket" => Self::Bucket,
             "aws_s3_bucket_server_side_encryption_configuration" => Self::BucketEncryption,
             "aws_s3_bucket_replication_configuration" => Self::BucketReplication,
+            "null_resource" | "terraform_data" => Self::ProvisionerHost,
             "aws_organizations_policy" => Self::ControlPolicy,
             "aws_organizations_organization" => Self::Organization(OrganizationPart::Organization),
             "aws_organizations_organizational_unit" => Self::Organization(OrganizationPart::Unit),

@@ -68,6 +68,7 @@ impl Context<'_> {
             | Kind::Bucket
             | Kind::BucketEncryption
             | Kind::BucketReplication
+            | Kind::ProvisionerHost
             | Kind::ControlPolicy
             | Kind::Organization(_)
             | Kind::Unread(_) => {}

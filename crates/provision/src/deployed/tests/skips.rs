@@ -159,6 +159,7 @@ fn an_unread_resource_is_a_gap_in_each_form() {
         (vec![separate], "{gap"),
         (vec![control("AWS-GR_REGION_DENY")], "{gap"),
         (vec![control("AWS-GR_ENCRYPTED_VOLUMES")], "!{gap"),
+        (vec![("aws_lambda_invocation", "i", json!({}))], "{gap"),
         (vec![("aws_kms_future_thing", "t", json!({}))], "{gap"),
         (vec![("aws_kms_ciphertext", "t", json!({}))], "!{gap"),
         (vec![("aws_kms_grant", "g", constrained)], "the grant constraint new"),
@@ -166,6 +167,33 @@ fn an_unread_resource_is_a_gap_in_each_form() {
     ] {
         check(&[raw_state(&[keys(), resources].concat())], &[expected]);
     }
+}
+
+/// Catches a provisioner's command that leaves no gap or is printed, and a gap for a resource that runs none.
+#[test]
+fn a_provisioner_is_a_gap() {
+    let plan = |kind: &'static str, provisioner: Option<&str>, instances: usize| {
+        let mut changes = vec![unchanged(role("app", ROLE))];
+        changes.extend(vec![unchanged((kind, "it[0]", json!({}))); instances]);
+        let mut plan: Value = plan_of(&changes)[0].parse().unwrap();
+        let provisioners = provisioner.map(|it| json!([{ "type": it, "expressions": { "command": SECRET } }]));
+        let resource = json!({ "address": format!("{kind}.it"), "provisioners": provisioners });
+        plan["configuration"] = json!({ "root_module": { "resources": [resource] } });
+        plan.to_string()
+    };
+    for (text, expected) in [
+        (plan("null_resource", Some("local-exec"), 1), "null_resource.it[0]: its provisioner runs a command"),
+        (plan("aws_instance", Some("remote-exec"), 1), "aws_instance.it[0]: its provisioner runs a command"),
+        (plan("aws_instance", Some("file"), 1), "!{gap"),
+        (plan("null_resource", Some("local-exec"), 0), "!{gap"),
+        (plan("terraform_data", None, 1), "!{gap"),
+    ] {
+        check(&[text], &[expected, "!hunter2"]);
+    }
+
+    let state = raw_state(&[role("app", ROLE), ("terraform_data", "it", json!({ "input": SECRET }))]);
+    check(std::slice::from_ref(&state), &["terraform_data.it: it may have a provisioner", "!hunter2"]);
+    check(&[state, plan("terraform_data", None, 1)], &["!{gap"]);
 }
 
 /// Catches a state's policy that does not reach a template's role or group, or the other way around.

@@ -7,16 +7,19 @@
 //! edits only if its own copy has changed since its own last start.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use futures_util::future::join_all;
 use keyrum_state::{Command, Feature, Identity, IdentityName, Organization, Refusal, State, apply_command, command};
 use keyrum_types::UnixMillis;
 
-use super::edits::{ACTIVE, DISABLED, IdentityEdit, KEY_PREFIX, TRUST, declared_resource, key_resource, takes_key};
+use super::edits::{DISABLED, IdentityEdit, KEY_PREFIX, TRUST, declared_resource, key_resource, takes_key};
+use super::sources::{
+    IdentityFileLocation, SOURCE_PREFIX, is_only_applied, keys_of_unknown_source, node_baseline, started_with,
+    take_over_moved_files,
+};
 use super::{
-    AccountPlan, ApplyOutcome, IdentityReport, PlannedIdentity, check_accounts, in_creation_order, try_plan,
-    was_deleted,
+    ACCESS_KEYS, AccountPlan, ApplyOutcome, IdentityReport, PlannedIdentity, check_accounts, in_creation_order,
+    try_plan, was_deleted,
 };
 use crate::baseline::{Baseline, DEFINITION, Definition, UpdateScope};
 use crate::bulk_load::PROPOSAL_BATCH_SIZE;
@@ -24,19 +27,10 @@ use crate::identities::ids::is_generated_access_key_id;
 use crate::identities::{IdentityError, IdentityManager, access_keys_of};
 use crate::request::policy_errors::PolicyTexts;
 
-/// The source of the access keys that an identity had, but its file lacked, when its baseline was first stored.
-const UNKNOWN_SOURCE: &str = "an unknown source";
-
-/// The start of an identity file's name as a source.
-const SOURCE_PREFIX: &str = "the identities file ";
-
-/// The property of a standalone node that stands for its whole file.
-const FILE: &str = "file";
-
 /// Who starts with an identity file.
 pub struct IdentityFileStart<'a> {
-    /// The file's absolute path. A standalone node omits the directory, which differs between hosts.
-    pub file: &'a str,
+    /// Where the file is.
+    pub file: IdentityFileLocation,
     /// The node, if it is started on its own.
     pub node: Option<&'a str>,
     /// Whether to apply the file's edits, and not only create what is new.
@@ -65,11 +59,12 @@ impl IdentityManager {
         let state = self.log.latest_identities().await?;
 
         let all = in_creation_order(plan, organization);
-        let source = format!("{SOURCE_PREFIX}{}", start.file.replace('\n', " "));
+        let source = start.file.source(start.node.is_some());
         let mut defined = self.definitions(&all, &source);
-        let (mut of_node, is_current) = node_baseline(&state, start.node, &defined);
+        let (mut of_node, is_current) = node_baseline(&state, start.node, &start.file, &defined);
         let scope = if start.applies_edits && is_current { UpdateScope::Edits } else { UpdateScope::Nothing };
         defined.extend(keys_of_unknown_source(&state, &all, &defined));
+        defined.extend([started_with(&source)]);
         let mut baseline = Baseline::read(&state, defined, [source.clone()].into(), scope);
         take_over_moved_files(&mut baseline, &all, &source);
 
@@ -84,6 +79,7 @@ impl IdentityManager {
             changes => changes?,
         };
 
+        self.find_doubts(&state, &all, &mut baseline)?;
         of_node.begin(&self.log, &[]).await?;
         let mut report = self.apply_changes(&changes, &mut baseline).await?;
         report.follow_with(self.apply_identities(plan, organization, false).await?);
@@ -118,6 +114,9 @@ impl IdentityManager {
         let mut baseline = Baseline::read(&state, defined, sources, scope);
         let changes =
             if replace { Changes::default() } else { self.find_changes(&state, &all, &mut baseline, &mut Vec::new())? };
+        if !replace {
+            self.find_doubts(&state, &all, &mut baseline)?;
+        }
         let mut report = self.apply_changes(&changes, &mut baseline).await?;
 
         let mut rest = IdentityReport::default();
@@ -125,6 +124,27 @@ impl IdentityManager {
         report.follow_with(rest);
         baseline.finish(&self.log).await?;
         Ok(report)
+    }
+
+    /// Puts each identity in doubt whose permissions differ from the file, and may have since before its baseline.
+    fn find_doubts(
+        &self,
+        state: &State,
+        all: &[PlannedIdentity<'_>],
+        baseline: &mut Baseline,
+    ) -> Result<(), IdentityError> {
+        for planned in all {
+            let resource = declared_resource(&planned.name());
+            if !baseline.explains_differences(&resource)
+                && let Some(record) = state.identity(&planned.name())
+                && let edit = IdentityEdit::find(planned, state, baseline)
+                && let edited = self.edited(state, &edit, Some(&record.identity), &mut Vec::new())?
+                && self.differences(planned, &edited)?.iter().any(|property| *property != ACCESS_KEYS)
+            {
+                baseline.doubt(&resource);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the changes that the edits cause, or fails if the state machine would reject one, or a new identity after
@@ -271,26 +291,6 @@ fn try_command(trial: &mut State, command: &Command) -> Result<(), IdentityError
     result.map(drop).map_err(|refusal| IdentityError::PlanRejected(PolicyTexts::of(command).locate(refusal)))
 }
 
-/// Gives `baseline` each earlier file that may have moved to `source`: it had the same name, and one of the same users,
-/// roles or access keys. It may be another file all the same, so only its access keys are deleted. A user or role cannot
-/// be put back with its unique ID, which a key policy may need.
-fn take_over_moved_files(baseline: &mut Baseline, all: &[PlannedIdentity<'_>], source: &str) {
-    let name_of = |source: &str| Some(Path::new(source.strip_prefix(SOURCE_PREFIX)?).file_name()?.to_owned());
-    let members = all.iter().filter(|it| matches!(it, PlannedIdentity::User(..) | PlannedIdentity::Role(..)));
-    let keys = all.iter().flat_map(PlannedIdentity::access_keys).map(|key| key_resource(&key.id));
-    let resources = members.map(|member| declared_resource(&member.name())).chain(keys);
-
-    let earlier = resources.filter_map(|resource| baseline.earlier_sources(&resource).map(str::to_owned));
-    let moved = BTreeSet::from_iter(earlier.filter(|it| it != source && name_of(it) == name_of(source)));
-    let kept = baseline.undefined().filter(|(it, file)| moved.contains(*file) && !it.starts_with(KEY_PREFIX));
-    for resource in Vec::from_iter(kept.map(|(resource, _)| resource.to_owned())) {
-        baseline.postpone(&resource);
-    }
-    for file in moved {
-        baseline.give(file);
-    }
-}
-
 /// Keeps an access key that the API has disabled or deleted from working again if it leaves the file, and is put back.
 fn remember_revoked_keys(state: &State, baseline: &mut Baseline) {
     let ids = baseline.undefined().filter_map(|(resource, _)| resource.strip_prefix(KEY_PREFIX).map(str::to_owned));
@@ -349,51 +349,18 @@ fn find_removals(
     Ok(())
 }
 
-/// Returns the baseline of a standalone node's copy of the file, and whether that copy may have edits.
-fn node_baseline(state: &State, node: Option<&str>, defined: &BTreeMap<String, Definition>) -> (Baseline, bool) {
-    let Some(node) = node else {
-        return (Baseline::read(state, BTreeMap::new(), BTreeSet::new(), UpdateScope::Nothing), true);
-    };
-    let resource = format!("identities file of node {node}");
-    let mut contents = Definition::new("");
-    for (name, definition) in defined {
-        contents.include(name, definition);
-    }
-    let mut copy = Definition::new(&resource);
-    copy.include(FILE, &contents);
-
-    let baseline = Baseline::read(state, [(resource.clone(), copy)].into(), BTreeSet::new(), UpdateScope::Edits);
-    let has_changed = baseline.edits(&resource).has(FILE);
-    (baseline, has_changed)
-}
-
-/// Returns a definition for each access key that the file may have had before its owner got a baseline.
-fn keys_of_unknown_source(
-    state: &State,
-    all: &[PlannedIdentity<'_>],
-    defined: &BTreeMap<String, Definition>,
-) -> Vec<(String, Definition)> {
-    let baseline = Baseline::read(state, BTreeMap::new(), BTreeSet::new(), UpdateScope::Nothing);
-    let is_new = |resource: &String| !baseline.edits(resource).are_known();
-
-    let owners = all.iter().map(PlannedIdentity::name).filter(|name| is_new(&declared_resource(name)));
-    let keys = owners.filter_map(|name| state.identity(&name)).flat_map(|record| record.identity.access_keys());
-    let resources = keys.map(|key| key_resource(&key.id)).filter(|it| is_new(it) && !defined.contains_key(it));
-
-    // Adding such a key's ID to the file must not enable it.
-    let mut definition = Definition::new(UNKNOWN_SOURCE);
-    definition.set(ACTIVE, "true");
-    resources.map(|resource| (resource, definition.clone())).collect()
-}
-
 /// Returns a note for each identity and access key that only an earlier file has declared. A key whose ID Keyrum has not
-/// generated comes from a file, even if only `identity apply` has read that.
+/// generated comes from a file, even without a baseline. The identities of a file that no start has had need no note.
 fn undeclared_notes(state: &State, defined: BTreeMap<String, Definition>) -> Vec<String> {
     let baseline = Baseline::read(state, defined, BTreeSet::new(), UpdateScope::Nothing);
     let mut notes = Vec::new();
     for identity in state.identities().map(|record| &record.identity) {
         let name = identity.name();
         let resource = declared_resource(&name);
+        if baseline.earlier_sources(&resource).is_some_and(|source| is_only_applied(&baseline, source)) {
+            continue;
+        }
+
         let is_of_file = baseline.earlier_sources(&resource).is_some_and(|it| it.starts_with(SOURCE_PREFIX));
         let argument = match identity {
             // Another source may be a Terraform state, whose summary covers it.

@@ -1,6 +1,7 @@
 //! Tests what a start applies from an edited identity file.
 
-use keyrum_service::IdentityFileStart;
+use keyrum_service::baseline::Baseline;
+use keyrum_service::{IdentityFileLocation, IdentityFileStart};
 use keyrum_state::{ControlPolicy, User};
 
 use super::*;
@@ -8,12 +9,35 @@ use super::*;
 const NEW_KEY: &str = "AKIANEW0000000000001";
 const ALLOW_KMS: &str = r#"{"Statement":{"Effect":"Allow","Action":"kms:*","Resource":"*"}}"#;
 
-const START: IdentityFileStart<'_> = IdentityFileStart { file: "/a/a.toml", node: None, applies_edits: true };
+const FILE: &str = "/a/a.toml";
+
+fn location(path: &str) -> IdentityFileLocation {
+    IdentityFileLocation { host: "1".to_owned(), path: path.to_owned() }
+}
+
+fn with(path: &str) -> IdentityFileStart<'static> {
+    IdentityFileStart { file: location(path), node: None, applies_edits: true }
+}
+
+/// Returns the start of a standalone node, whose host has the node's name.
+fn on(node: &str) -> IdentityFileStart<'_> {
+    let file = IdentityFileLocation { host: node.to_owned(), ..location(FILE) };
+    IdentityFileStart { file, node: Some(node), applies_edits: true }
+}
 
 impl Fixture {
     async fn start(&self, plan: &[AccountPlan], start: IdentityFileStart<'_>) -> IdentityReport {
         let loaded = self.service.identities().load_identities(plan, None, &start).await;
         loaded.map_err(|error| error.to_string()).unwrap()
+    }
+
+    /// Does what `keyrum identity apply` does.
+    async fn apply_file(&self, plan: &[AccountPlan], path: &str) {
+        assert!(self.service.identities().apply_identity_file(plan, None, &location(path)).await.is_ok());
+    }
+
+    fn doubts(&self) -> usize {
+        Baseline::doubts_in(&self.service.group().state()).count()
     }
 
     fn user(&self, name: &str) -> Option<User> {
@@ -41,12 +65,12 @@ fn ada() -> IdentityName {
 #[tokio::test(start_paused = true)]
 async fn a_start_removes_what_left_the_file() {
     let fixture = Fixture::new().await;
-    fixture.start(&plan(), START).await;
+    fixture.start(&plan(), with(FILE)).await;
 
-    fixture.start(&edited_plan(), START).await;
+    fixture.start(&edited_plan(), with(FILE)).await;
     assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY), fixture.user("bob")), (None, Some(true), None));
 
-    let report = fixture.start(&plan(), START).await;
+    let report = fixture.start(&plan(), with(FILE)).await;
     assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY)), (Some(true), None));
     assert_eq!((names(&report.created).len(), report.replaced, report.unchanged), (1, vec![ada()], 2));
     fixture.shutdown().await;
@@ -57,7 +81,7 @@ async fn a_start_removes_what_left_the_file() {
 async fn an_edit_undoes_no_revocation() {
     let fixture = Fixture::new().await;
     let identities = fixture.service.identities();
-    fixture.start(&plan(), START).await;
+    fixture.start(&plan(), with(FILE)).await;
     identities.set_access_key_active(ADA, false).await.unwrap();
     identities.put_identity_policy(&ada(), "assume", None).await.unwrap();
     identities.delete_identity(&IdentityName::User(account(), "bob".to_owned())).await.unwrap();
@@ -68,14 +92,14 @@ async fn an_edit_undoes_no_revocation() {
         user.policies.entry("assume".to_owned()).and_modify(|text| *text = text.replace(',', ",\r\n  "));
         user.access_keys[0].secret = Some(Zeroizing::new("another".to_owned()));
     }
-    let report = fixture.start(&plan, START).await;
+    let report = fixture.start(&plan, with(FILE)).await;
     assert_eq!(Vec::from_iter(fixture.user("ada").unwrap().policies.into_keys()), ["kms"]);
     assert_eq!((fixture.is_active(ADA), fixture.user("bob")), (Some(false), None));
     assert_eq!(report.differing, [(ada(), vec!["policies", "access_keys"])]);
 
     plan[0].users[0].name = "eve".to_owned();
     plan[0].users[1].name = "rob".to_owned();
-    fixture.start(&plan, START).await;
+    fixture.start(&plan, with(FILE)).await;
     assert_eq!((fixture.is_active(ADA), fixture.user("ada")), (Some(false), None));
     assert!(fixture.user("rob").unwrap().access_keys.is_empty());
     fixture.shutdown().await;
@@ -85,11 +109,11 @@ async fn an_edit_undoes_no_revocation() {
 #[tokio::test(start_paused = true)]
 async fn an_applied_key_stays_deleted() {
     let fixture = Fixture::new().await;
-    fixture.start(&plan(), START).await;
-    fixture.apply(&edited_plan(), REPLACE).await;
+    fixture.start(&plan(), with(FILE)).await;
+    fixture.apply_file(&edited_plan(), FILE).await;
     fixture.service.identities().delete_access_key(NEW_KEY).await.unwrap();
 
-    fixture.start(&edited_plan(), START).await;
+    fixture.start(&edited_plan(), with(FILE)).await;
     assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY)), (None, None));
     fixture.shutdown().await;
 }
@@ -103,11 +127,11 @@ async fn data_without_a_baseline_only_gets_one() {
 
     let mut plan = edited_plan();
     for _ in 0..2 {
-        let report = fixture.start(&plan, START).await;
+        let report = fixture.start(&plan, with(FILE)).await;
         assert!(report.changed().is_empty() && report.notes[0].contains(ADA), "{:?}", report.notes);
     }
     plan[0].users[0].policies.clear();
-    fixture.start(&plan, START).await;
+    fixture.start(&plan, with(FILE)).await;
     assert!(fixture.user("ada").unwrap().policies.is_empty());
     fixture.shutdown().await;
 }
@@ -116,13 +140,13 @@ async fn data_without_a_baseline_only_gets_one() {
 #[tokio::test(start_paused = true)]
 async fn an_edit_waits_for_a_start_that_may_apply_it() {
     let fixture = Fixture::new().await;
-    fixture.start(&plan(), START).await;
+    fixture.start(&plan(), with(FILE)).await;
 
-    fixture.start(&[], IdentityFileStart { file: "/a/b.toml", ..START }).await;
-    let report = fixture.start(&edited_plan(), IdentityFileStart { applies_edits: false, ..START }).await;
+    fixture.start(&[], with("/a/b.toml")).await;
+    let report = fixture.start(&edited_plan(), IdentityFileStart { applies_edits: false, ..with(FILE) }).await;
     assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY), report.notes.len()), (Some(true), None, 2));
 
-    fixture.start(&edited_plan(), START).await;
+    fixture.start(&edited_plan(), with(FILE)).await;
     assert_eq!((fixture.is_active(ADA), fixture.is_active(NEW_KEY)), (None, Some(true)));
     fixture.shutdown().await;
 }
@@ -131,17 +155,17 @@ async fn an_edit_waits_for_a_start_that_may_apply_it() {
 #[tokio::test(start_paused = true)]
 async fn a_file_in_another_directory_deletes_no_user() {
     let fixture = Fixture::new().await;
-    fixture.start(&plan(), START).await;
+    fixture.start(&plan(), with(FILE)).await;
     let users = || ["ada", "bob"].map(|name| fixture.user(name).unwrap().id);
     let ids = users();
 
     let mut other = plan();
     other[0].users = vec![user("eve", "AKIAEVE0000000000001")];
     other[0].roles.clear();
-    fixture.start(&other, IdentityFileStart { file: "/other/a.toml", ..START }).await;
+    fixture.start(&other, with("/other/a.toml")).await;
     assert_eq!((users(), fixture.is_active(ADA)), (ids.clone(), Some(true)));
 
-    fixture.start(&edited_plan(), IdentityFileStart { file: "/moved/a.toml", ..START }).await;
+    fixture.start(&edited_plan(), with("/moved/a.toml")).await;
     assert_eq!((users(), fixture.is_active(ADA), fixture.is_active(NEW_KEY)), (ids, None, Some(true)));
     fixture.shutdown().await;
 }
@@ -151,33 +175,90 @@ async fn a_file_in_another_directory_deletes_no_user() {
 async fn putting_a_key_back_undoes_no_revocation() {
     let fixture = Fixture::new().await;
     let identities = fixture.service.identities();
-    fixture.start(&plan(), START).await;
+    fixture.start(&plan(), with(FILE)).await;
 
     identities.set_access_key_active(ADA, false).await.unwrap();
     for plan in [edited_plan(), edited_plan(), plan()] {
-        fixture.start(&plan, START).await;
+        fixture.start(&plan, with(FILE)).await;
     }
     assert_eq!(fixture.is_active(ADA), Some(false));
 
     identities.delete_access_key(ADA).await.unwrap();
     for plan in [edited_plan(), plan()] {
-        fixture.start(&plan, START).await;
+        fixture.start(&plan, with(FILE)).await;
     }
     assert_eq!(fixture.is_active(ADA), None);
     fixture.shutdown().await;
 }
 
-/// Catches a start that hides an access key which `identity apply` has created, and which has left the file since.
+/// Catches a start that hides an access key which `identity apply` has created from a pipe, and which the file lacks.
 #[tokio::test(start_paused = true)]
-async fn an_applied_key_that_left_the_file_is_listed() {
+async fn an_applied_key_of_no_file_is_listed() {
     let fixture = Fixture::new().await;
-    fixture.start(&plan(), START).await;
+    fixture.start(&plan(), with(FILE)).await;
     let mut with_key = plan();
     with_key[0].users[0].access_keys.append(&mut user("ada", NEW_KEY).access_keys);
     fixture.apply(&with_key, REPLACE).await;
 
-    let notes = fixture.start(&plan(), START).await.notes;
+    let notes = fixture.start(&plan(), with(FILE)).await.notes;
     assert!(notes.concat().contains(&format!("delete-access-key {NEW_KEY}")), "{notes:?}");
+    fixture.shutdown().await;
+}
+
+/// Returns the plan in which `ada` has a further access key and policy, and which has the user `eve`.
+fn extended_plan() -> Vec<AccountPlan> {
+    let mut plan = plan();
+    plan[0].users[0].access_keys.append(&mut user("ada", NEW_KEY).access_keys);
+    plan[0].users[0].policies.insert("kms".to_owned(), ALLOW_KMS.to_owned());
+    plan[0].users.push(user("eve", "AKIAEVE0000000000001"));
+    plan
+}
+
+/// Catches an access key, user or policy that still works after it has left the file, because `identity apply` had added
+/// it, and one that goes because it came from another file, or because another node's copy is stale.
+#[tokio::test(start_paused = true)]
+async fn a_start_removes_what_was_applied_from_its_file() {
+    for (starts, applied, next, is_removed) in [
+        (vec![with(FILE)], FILE, with(FILE), true),
+        (vec![], FILE, with(FILE), true),
+        (vec![on("1"), on("2")], FILE, on("1"), true),
+        (vec![on("1"), on("2")], FILE, on("2"), false),
+        (vec![with(FILE)], "/a/b.toml", with(FILE), false),
+        (vec![with(FILE)], "/b/a.toml", with(FILE), false),
+    ] {
+        let fixture = Fixture::new().await;
+        for start in starts {
+            fixture.start(&plan(), start).await;
+        }
+        fixture.apply_file(&extended_plan(), applied).await;
+        let generated = fixture.service.identities().create_access_key(&IdentityName::Account(account())).await;
+
+        let notes = fixture.start(&plan(), next).await.notes.concat();
+        let has_policy = fixture.user("ada").unwrap().policies.contains_key("kms");
+        let remaining = [fixture.is_active(NEW_KEY).is_some(), fixture.user("eve").is_some(), has_policy];
+        assert_eq!(remaining, [!is_removed; 3], "{applied}: {notes}");
+        assert!(applied == FILE || !notes.contains("eve"), "{notes}");
+        assert_eq!([ADA, &generated.ok().unwrap().id].map(|id| fixture.is_active(id)), [Some(true); 2]);
+        fixture.shutdown().await;
+    }
+}
+
+/// Catches an edit from before the first baseline that later passes for a change through the API, a doubt that outlasts its
+/// difference, and a doubt about a change that only the API can have made.
+#[tokio::test(start_paused = true)]
+async fn a_difference_that_is_older_than_the_baseline_is_in_doubt() {
+    let fixture = Fixture::new().await;
+    fixture.apply(&extended_plan(), KEEP_EXISTING).await;
+    for _ in 0..2 {
+        fixture.start(&plan(), with(FILE)).await;
+        assert_eq!(fixture.doubts(), 1);
+    }
+    fixture.apply_file(&plan(), FILE).await;
+    assert_eq!(fixture.doubts(), 0);
+
+    fixture.service.identities().put_identity_policy(&ada(), "assume", None).await.unwrap();
+    fixture.start(&plan(), with(FILE)).await;
+    assert_eq!(fixture.doubts(), 0);
     fixture.shutdown().await;
 }
 
@@ -185,7 +266,6 @@ async fn an_applied_key_that_left_the_file_is_listed() {
 #[tokio::test(start_paused = true)]
 async fn a_stale_copy_is_no_edit() {
     let fixture = Fixture::new().await;
-    let on = |node| IdentityFileStart { node: Some(node), ..START };
     for (plan, node) in [(plan(), "1"), (plan(), "2"), (edited_plan(), "1"), (plan(), "2"), (plan(), "3")] {
         fixture.start(&plan, on(node)).await;
     }
@@ -205,7 +285,7 @@ async fn requests_wait_for_a_nodes_file() {
         fixture.is_active(ADA)
     };
     let plan = plan();
-    assert_eq!(tokio::join!(request, fixture.start(&plan, START)).0, Some(true));
+    assert_eq!(tokio::join!(request, fixture.start(&plan, with(FILE))).0, Some(true));
     assert!(!identities.delays_requests());
     fixture.shutdown().await;
 }
@@ -214,11 +294,11 @@ async fn requests_wait_for_a_nodes_file() {
 #[tokio::test(start_paused = true)]
 async fn a_rejected_edit_changes_nothing() {
     let fixture = Fixture::new().await;
-    fixture.start(&plan(), START).await;
+    fixture.start(&plan(), with(FILE)).await;
 
     let mut plan = edited_plan();
     plan[0].roles[0].path = "no slashes".to_owned();
-    let rejected = fixture.service.identities().load_identities(&plan, None, &START).await.err();
+    let rejected = fixture.service.identities().load_identities(&plan, None, &with(FILE)).await.err();
     assert_matches!(rejected, Some(IdentityError::PlanRejected(_)));
     assert_eq!(fixture.is_active(ADA), Some(true));
     fixture.shutdown().await;
@@ -247,12 +327,12 @@ async fn an_organization_is_edited_by_policy() {
     let identities = fixture.service.identities();
     let stored = || fixture.service.group().state().organization().cloned();
 
-    assert!(identities.load_identities(&[], Some(&organization(&["old"])), &START).await.is_ok());
+    assert!(identities.load_identities(&[], Some(&organization(&["old"])), &with(FILE)).await.is_ok());
     assert!(identities.apply_identities(&[], Some(&organization(&["old", "own"])), REPLACE).await.is_ok());
-    assert!(identities.load_identities(&[], Some(&organization(&["new"])), &START).await.is_ok());
+    assert!(identities.load_identities(&[], Some(&organization(&["new"])), &with(FILE)).await.is_ok());
     assert_eq!(stored(), Some(organization(&["new", "own"])));
 
-    fixture.start(&[], START).await;
+    fixture.start(&[], with(FILE)).await;
     assert_eq!(stored(), None);
     fixture.shutdown().await;
 }
@@ -263,7 +343,7 @@ async fn the_digest_of_a_secret_depends_on_the_domain_key() {
     let mut baselines = Vec::new();
     for domain_key in [5, 5, 6] {
         let fixture = Fixture::with([domain_key; 32], Settings::default()).await;
-        fixture.start(&plan(), START).await;
+        fixture.start(&plan(), with(FILE)).await;
         baselines.push(Vec::from(fixture.service.group().state().stacks().clone()));
         fixture.shutdown().await;
     }

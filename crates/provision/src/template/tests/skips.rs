@@ -1,0 +1,107 @@
+//! Tests that what a template does not show is a gap, unless it cannot affect a key.
+
+use super::*;
+
+#[track_caller]
+fn assert_gap(template: &str, expected: bool) {
+    let text = describe(Path::new("app.yaml"), Some(template), &[]);
+    assert!(text.contains("stack app in"), "{template}: {text}");
+    assert_eq!(text.contains("{gap:"), expected, "{template}: {text}");
+}
+
+/// Returns a function whose code is in an archive, and its role, which has further `properties`.
+fn function(id: &str, properties: &str) -> String {
+    format!(
+        "
+  {id}: {{Type: AWS::Lambda::Function, Properties: {{Code: {{S3Key: a.zip}}, Role: !GetAtt {id}Access.Arn}}}}
+  {id}Access:
+    Type: AWS::IAM::Role
+    Properties:
+      AssumeRolePolicyDocument: {{Statement: {{Effect: Allow, Action: 'sts:AssumeRole', Principal: {{Service: lambda.amazonaws.com}}}}}}
+      {properties}"
+    )
+}
+
+fn allowing(action: &str, resource: &str) -> String {
+    format!(
+        "Policies: [{{PolicyName: p, PolicyDocument: {{Statement: {{Effect: Allow, Action: '{action}', Resource: {resource}}}}}}}]"
+    )
+}
+
+/// Catches unseen code that passes although its role could change a key, and a gap for one whose role could not, as in
+/// CDK's providers.
+#[test]
+fn unseen_code_is_judged_by_its_role() {
+    let managed = |name: &str| format!("ManagedPolicyArns: ['arn:aws:iam::aws:policy/{name}']");
+    let it = |token: &str| format!("\n  It: {{Type: Custom::Thing, Properties: {{ServiceToken: {token}}}}}");
+    let framework = function("Framework", &allowing("lambda:InvokeFunction", "[!GetAtt Fn.Arn, !Sub '${Fn.Arn}:*']"));
+
+    let waiter = function("Waiter", &allowing("states:StartExecution", "!Ref Machine"))
+        + "\n  Machine: {Type: AWS::StepFunctions::StateMachine, Properties: {RoleArn: !GetAtt FnAccess.Arn}}";
+
+    for (permissions, is_gap) in [
+        (managed("service-role/AWSLambdaBasicExecutionRole"), false),
+        (allowing("ec2:RevokeSecurityGroupIngress", "'*'"), false),
+        (allowing("iam:CreateOpenIDConnectProvider", "'*'"), false),
+        (allowing("kms:Decrypt", "'*'"), false),
+        (managed("AdministratorAccess"), true),
+        (allowing("kms:Put*", "'*'"), true),
+        (allowing("iam:DetachRolePolicy", "'*'"), true),
+        (allowing("sts:AssumeRole", "'*'"), true),
+        (allowing("lambda:InvokeFunction", "'*'"), true),
+    ] {
+        let template = with_key("") + &function("Fn", &permissions);
+        assert_gap(&(template.clone() + &it("!GetAtt Fn.Arn")), is_gap);
+        assert_gap(&(template.clone() + &waiter + &it("!GetAtt Waiter.Arn")), is_gap);
+        assert_gap(&(template + &framework + &it("!GetAtt Framework.Arn")), is_gap);
+    }
+
+    assert_gap(&(with_key("") + &it("!ImportValue provider")), true);
+    let admits = "KeyPolicy: {Statement: {Effect: Allow, Action: 'kms:*', Resource: '*', \
+                  Principal: {AWS: [!Ref AWS::AccountId, !GetAtt FnAccess.Arn]}}}";
+    assert_gap(&(with_key(admits) + &function("Fn", "") + &it("!GetAtt Fn.Arn")), true);
+}
+
+/// Catches a resource that is skipped without a gap because a value is unknown, or that AWS would not deploy.
+#[test]
+fn unknown_and_undeployable_resources_are_gaps() {
+    let sam = |role: &str| {
+        format!(
+            "{{Type: AWS::Serverless::Function, Properties: {{{role} Policies: [KMSDecryptPolicy: {{KeyId: a}}]}}}}"
+        )
+    };
+    let bucket = |replication: &str| {
+        format!("{{Type: AWS::S3::Bucket, Properties: {{ReplicationConfiguration: {replication}}}}}")
+    };
+    for (resource, is_gap) in [
+        ("{Type: AWS:IAM::Policy, Condition: Unknown}".to_owned(), true),
+        ("{Type: AWS:IAM::Policy, Condition: IsProd}".to_owned(), false),
+        ("{Type: AWS::SQS::Queue, DependsOn: Typo}".to_owned(), true),
+        (sam("Role: !If [Unknown, a, !Ref AWS::NoValue],"), true),
+        (sam("Role: !If [Unknown, a, b],"), false),
+        (sam("") + "\n  ItRole: {Type: AWS::SQS::Queue}", true),
+        (bucket("!If [Unknown, {Rules: []}, !Ref AWS::NoValue]"), true),
+        (bucket("{Rules: [!If [Unknown, {}, {}]]}"), true),
+        (bucket("{Rules: [{Status: Enabled, Destination: {Bucket: !Ref Required}}]}"), false),
+        ("{Type: AWS::SecretsManager::Secret, Properties: {ReplicaRegions: {'Fn::Transform': a}}}".to_owned(), true),
+    ] {
+        let start = with_key("").replace("Conditions: {", "Conditions: {Unknown: !Equals [!Ref Required, x], ");
+        let transform = if resource.contains("Serverless") { "Transform: AWS::Serverless-2016-10-31" } else { "" };
+        assert_gap(&format!("{transform}\n{start}\n  It: {resource}"), is_gap);
+    }
+}
+
+/// Catches a `cdk.out` directory that passes with the dummy values of lookups that CDK has not made.
+#[test]
+fn missing_lookups_are_a_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("app.json"), "Resources: {}").unwrap();
+    for (missing, is_gap) in [("{provider: availability-zones}", false), ("{provider: key-provider}", true)] {
+        let stack = "{type: 'aws:cloudformation:stack', environment: 'aws://unknown-account/unknown-region', \
+                     properties: {templateFile: app.json}}";
+        let manifest = format!("{{artifacts: {{App: {stack}}}, missing: [{missing}]}}");
+        std::fs::write(dir.path().join("manifest.json"), manifest).unwrap();
+        let text = describe(dir.path(), None, &[]);
+        assert_eq!(text.contains("dummy values"), is_gap, "{text}");
+    }
+}
