@@ -105,13 +105,18 @@ impl<'o> Explorer<'o> {
             return Ok(());
         }
 
+        // Only a replay, which names its call by ID, prints the command's output. Any other exploration may happen to
+        // have one case too, under which the command fails safely with a stack trace.
+        let is_named = |call: &Arc<PlannedCall>| options.calls.iter().any(|pattern| pattern.to_string() == call.id);
+        let is_replay = cases == 1 && calls.iter().any(is_named);
+
         // Explore the calls of the baseline.
         let runner = CaseRunner {
             rules: VerdictRules::new(options, [&first, &second], &planner),
             // The runner needs a copy, because `run_cases` borrows all of `self` mutably.
             accepted: &self.accept_rules.clone(),
             usual_duration: first.duration.max(second.duration),
-            echo_output: cases == 1,
+            echo_output: is_replay,
         };
         output::print_stderr(&format!(
             "keyrum: the command made {} in {:.1} s; trying {} at {}",
@@ -120,6 +125,9 @@ impl<'o> Explorer<'o> {
             count(cases, "fault", "faults"),
             count(calls.len(), "distinct call", "distinct calls"),
         ));
+        if is_replay {
+            output::print_stderr("keyrum: the command's own output under the fault follows");
+        }
         // A single case, as in a replay, would gain nothing from forking.
         if cases > 1 {
             try_join_all(sessions.iter_mut().map(|session| runner.try_forking(session, [&first, &second]))).await?;

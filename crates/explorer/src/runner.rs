@@ -49,7 +49,7 @@ pub(crate) struct CaseRunner<'o> {
     pub(crate) accepted: &'o [AcceptRule],
     /// The duration of the slower run without faults.
     pub(crate) usual_duration: Duration,
-    /// Whether to print the command's output, which is done if there is only one case.
+    /// Whether to print the command's output, as a replay does.
     pub(crate) echo_output: bool,
 }
 

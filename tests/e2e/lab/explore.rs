@@ -67,6 +67,22 @@ fn explore(directory: &Path, flags: &[&str], script: &str) -> ExplorationOutput 
     explore_command(directory, flags, &["bash", "app.sh"])
 }
 
+/// Catches a passing exploration that prints the stack trace of a safe failure because it happens to have one case, and
+/// a replay that omits it.
+#[test]
+fn only_a_replay_prints_the_commands_output() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = "kms ListKeys {} >/dev/null || { echo Traceback >&2; exit 1; }";
+
+    let exploration = explore(dir.path(), &["--call=ListKeys", "--fault=outage"], script);
+    assert_eq!(exploration.code, 0, "{}", exploration.text);
+    assert!(!exploration.text.contains("Traceback"), "{}", exploration.text);
+
+    let call = exploration.json["calls"][0]["id"].as_str().unwrap();
+    let replay = explore(dir.path(), &["--call", call, "--fault=outage"], script);
+    assert!(replay.text.contains("under the fault follows\nTraceback\n"), "{}", replay.text);
+}
+
 /// Catches a missed bug, findings with the same cause that are not grouped, a replay command that does not reproduce
 /// its finding, and an accept file that has no effect.
 #[test]
