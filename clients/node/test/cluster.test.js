@@ -160,7 +160,7 @@ test('what cannot be done is said', async () => {
     cluster.waitFor(() => Promise.reject(mistake)),
     mistake,
   );
-  assert.match(cluster.output(), /Ctrl-C stops it/);
+  assert.doesNotMatch(await cluster.report(), /keyrum is ready/);
   await cluster.stop();
 });
 

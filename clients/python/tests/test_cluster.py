@@ -119,7 +119,7 @@ def test_what_cannot_be_done_is_said(capfd: pytest.CaptureFixture[str]) -> None:
         keyrum.Cluster(regions=["nowhere"]).start()
     with pytest.raises(keyrum.KeyrumError, match="nothing/here is not an executable file"):
         keyrum.Cluster(program="nothing/here").start()
-    cluster = keyrum.Cluster()
+    cluster = keyrum.Cluster(flags=["--client-context=us-esat-1:aws:SecureTransport=true"])
     with pytest.raises(keyrum.KeyrumError, match="not started"):
         cluster.client()
     with pytest.raises(ZeroDivisionError), cluster:  # noqa: PT012
@@ -128,7 +128,7 @@ def test_what_cannot_be_done_is_said(capfd: pytest.CaptureFixture[str]) -> None:
         with pytest.raises(TimeoutError):
             cluster.wait_for(lambda: False, within=0.01)
         raise ZeroDivisionError
-    assert "keyrum is ready" in capfd.readouterr().err
+    assert "us-esat-1" in capfd.readouterr().err
 
 
 @pytest.mark.gate

@@ -128,10 +128,13 @@ def test_each_worker_has_its_own(pytester: pytest.Pytester) -> None:
 
 
 def test_a_failure_shows_what_the_cluster_said(pytester: pytest.Pytester) -> None:
+    """Catches a report that omits the cluster's warnings, or that ends with its startup banner."""
+    pytester.makeini("[pytest]\nkeyrum_flags = --client-context us-esat-1:aws:SecureTransport=true")
     pytester.makepyfile("def test_it(keyrum_cluster): assert False")
     result = pytester.runpytest_subprocess()
     result.assert_outcomes(failed=1)
-    result.stdout.fnmatch_lines(["*keyrum dev*", "*keyrum is ready*"])
+    result.stdout.fnmatch_lines(["*keyrum dev*", "*us-esat-1*"])
+    result.stdout.no_fnmatch_line("*keyrum is ready*")
 
 
 def test_a_failure_shows_a_failed_sts_request(pytester: pytest.Pytester) -> None:

@@ -69,7 +69,7 @@ fn errors_name_their_cause_and_drop_stops_the_cluster() {
     let cluster = cluster.unwrap();
     let unknown = cluster.kill("us-east-1/9").unwrap_err().to_string();
     assert!(unknown.contains("there is no node us-east-1/9"), "{unknown}");
-    assert!(cluster.output().contains("keyrum is ready"));
+    assert!(!cluster.report().contains("keyrum is ready"), "the report has the startup banner");
     let endpoint = cluster.endpoint().to_owned();
     drop(cluster);
     let addr = endpoint.strip_prefix("http://").unwrap();

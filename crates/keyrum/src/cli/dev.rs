@@ -128,7 +128,7 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "FILE", help_heading = AUTOMATION)]
     pub(crate) ready_file: Option<PathBuf>,
     /// Exit when standard input closes. A parent process can use this flag to make sure that the cluster stops when the
-    /// parent exits or crashes
+    /// parent exits or crashes. With --ready-file, Keyrum prints no startup banner
     #[arg(long, conflicts_with = "command", help_heading = AUTOMATION)]
     pub(crate) until_stdin_closes: bool,
     #[command(flatten)]

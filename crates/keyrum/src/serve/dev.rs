@@ -515,7 +515,7 @@ impl Session<'_> {
         }
     }
 
-    /// Starts the nodes, runs the init scripts, writes the ready file, and prints the banner unless there is a command.
+    /// Starts the nodes, runs the init scripts, writes the ready file, and prints the banner if a person may read it.
     async fn start(&self, listeners: Listeners) -> Result<ClusterAddresses, Failure> {
         let addresses = self.supervisor.start(listeners).await?;
         let region = addresses.first_region();
@@ -524,7 +524,9 @@ impl Session<'_> {
         // A program that sees the ready file may expect the warnings of the start in the output.
         keyrum_runtime::stdio::flush();
         let addresses = self.supervisor.publish_ready_file()?;
-        if self.args.command.is_empty() {
+        // A fixture reads the addresses from the ready file, and shows this output after each failed test.
+        let is_fixture = self.args.until_stdin_closes && self.args.ready_file.is_some();
+        if self.args.command.is_empty() && !is_fixture {
             let data_dir = self.supervisor.data_dir();
             banner::print(&addresses, &data_dir, &self.addrs, self.args.is_ephemeral(), !self.args.console.no_console);
             if let Some(addr) = self.local_kms_addr {
