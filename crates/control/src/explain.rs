@@ -18,7 +18,9 @@ pub async fn explain(
     region: &Region,
     mut question: Question,
 ) -> Result<Explanation, ControlError> {
-    if let Some(key) = question.key.as_mut().filter(|key| Stacks::is_logical_id(key)) {
+    if question.is_about_key()
+        && let Some(key) = question.key.as_mut().filter(|key| Stacks::is_logical_id(key))
+    {
         let stacks = cluster.stacks().await;
         if !stacks.is_empty() {
             *key = Lookup::of_key(key, Some(region)).find_in(&stacks).map_err(ControlError::Invalid)?.arn;
@@ -53,6 +55,7 @@ pub async fn explain(
 
 async fn query(cluster: &RunningCluster, region: &Region, question: &Question) -> Result<Explanation, ControlError> {
     history::check_region(cluster, region)?;
+    let question = &question.with_client_context(&cluster.client_context, region);
     let client = RegionClient::of(cluster, region);
     client.read(|node| async move { node.explain(question).await }).await.map_err(|error| match error {
         RegionError::Failed(AdminError::Rejected { message, .. }) => ControlError::Invalid(message),

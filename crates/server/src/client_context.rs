@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 const SOURCE_IP: &str = "aws:SourceIp";
 const SECURE_TRANSPORT: &str = "aws:SecureTransport";
+const MFA_PRESENT: &str = "aws:MultiFactorAuthPresent";
 
 /// The condition keys that can be set. Source: IAM User Guide, "AWS global condition context keys".
 const KEYS: [(&str, ValueType); 11] = [
@@ -29,7 +30,7 @@ const KEYS: [(&str, ValueType); 11] = [
     ("aws:VpceOrgID", ValueType::Text),
     ("aws:VpceOrgPaths", ValueType::Text),
     ("aws:VpcSourceIp", ValueType::Address),
-    ("aws:MultiFactorAuthPresent", ValueType::Boolean),
+    (MFA_PRESENT, ValueType::Boolean),
     ("aws:MultiFactorAuthAge", ValueType::Seconds),
 ];
 
@@ -164,13 +165,42 @@ pub fn values_in(context: &[ClientCondition], region: &Region) -> BTreeMap<Strin
 pub fn apply(context: &[ClientCondition], caller: &mut Caller, region: &Region) {
     for (key, value) in values_in(context, region) {
         // A message to another Region takes these two from the details, whatever the conditions have.
-        match (settable_key(&key), value) {
+        match (settable_key(&key), value.as_deref()) {
             (Some(SOURCE_IP), value) => caller.details.source_ip = value.and_then(|address| address.parse().ok()),
-            (Some(SECURE_TRANSPORT), value) => caller.details.secure = value.as_deref() == Some("true"),
-            (_, Some(value)) => _ = caller.conditions.insert(key, vec![value]),
-            (_, None) => {}
+            (Some(SECURE_TRANSPORT), value) => caller.details.secure = value == Some("true"),
+            _ => {}
+        }
+        if let Some(value) = value {
+            caller.conditions.insert(key, vec![value]);
         }
     }
+}
+
+/// Returns a sentence with a caller's values for the keys on which a denial depends, or `None` if none of them was
+/// given.
+pub(crate) fn describe_given(keys: &[String], caller: &Caller) -> Option<String> {
+    let value_of = |key: &str| Some(caller.conditions.get(&key.to_ascii_lowercase())?.join(","));
+    // The conditions can have these values without the setting.
+    let is_default = |key: &str, value: &str| match key {
+        SOURCE_IP => value.parse().is_ok_and(|address: IpAddr| address.is_loopback()),
+        SECURE_TRANSPORT => value == "true",
+        MFA_PRESENT => value == "false",
+        _ => false,
+    };
+    let is_in_vpc = caller.conditions.keys().any(|key| is_vpc_key(key));
+    let is_given =
+        |key: &String| key == SOURCE_IP && is_in_vpc || value_of(key).is_some_and(|value| !is_default(key, &value));
+    if !keys.iter().any(is_given) {
+        return None;
+    }
+
+    let values = keys.iter().filter_map(|key| match (value_of(key), key.as_str()) {
+        (Some(value), _) => Some(format!("{key}={value}")),
+        (None, SOURCE_IP) if is_in_vpc => Some(format!("no {key}, because it comes through a VPC endpoint")),
+        (None, SOURCE_IP | SECURE_TRANSPORT) => None,
+        (None, _) => Some(format!("no {key}")),
+    });
+    Some(format!("This depends on the client, whose request has {}.", Vec::from_iter(values).join("; ")))
 }
 
 #[cfg(test)]
@@ -196,6 +226,25 @@ mod tests {
         ] {
             assert!(text.parse::<ClientCondition>().is_err(), "{text}");
         }
+    }
+
+    /// Catches advice to use the setting for a key that it has set, and no advice for a key that has only its default.
+    #[test]
+    fn a_denial_states_the_given_values() {
+        let region: Region = "us-east-1".parse().unwrap();
+        let describe = |given: &str, key: &str| {
+            let mut caller = Caller::root(&region, "111122223333".parse().unwrap());
+            apply(&[given.parse().unwrap()], &mut caller, &region);
+            describe_given(&[key.to_owned()], &caller)
+        };
+
+        for given in ["aws:SourceVpce=vpce-2", "aws:SourceIp=203.0.113.7", "aws:SecureTransport=false"] {
+            let (key, _) = given.split_once('=').unwrap();
+            assert!(describe(given, key).unwrap().contains(given));
+        }
+        assert!(describe("aws:SourceVpce=vpce-2", SOURCE_IP).unwrap().contains("no aws:SourceIp"));
+        assert_eq!(describe("aws:SourceVpce=vpce-2", "aws:SourceVpc"), None);
+        assert_eq!(describe("aws:MultiFactorAuthPresent=false", MFA_PRESENT), None);
     }
 
     /// Catches a value that reaches another Region or loses to a general one, and an address beside a VPC endpoint.

@@ -91,7 +91,7 @@ pub struct Denial {
     pub sid: Option<String>,
     /// Changes that would allow the call, and the statements and grants that nearly did.
     pub advice: Vec<String>,
-    /// The condition keys on which the denial depends, and that `--client-context` can set.
+    /// The condition keys on which the denial depends, and that `--client-context` can set, unless it has set one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub client_keys: Vec<String>,
 }

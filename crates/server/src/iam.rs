@@ -115,6 +115,11 @@ impl Request {
         Self::from_form(parts, query::form(parts, body))
     }
 
+    /// Returns a request to a Region that no client has sent.
+    pub(crate) fn new(operation: &'static Operation, form: Form, region: Region) -> Self {
+        Self { operation, form, region: Some(region), upstream_response: None }
+    }
+
     fn from_form(parts: &Parts, mut form: Form) -> Result<Self, ApiError> {
         let operation = Operation::of_form(&form);
         let Some(action) = form.remove("Action") else {
@@ -172,6 +177,9 @@ pub(crate) async fn execute(
         // The endpoint may send a read to a second node, which would repeat its change.
         let has_change = transaction.put.is_some() || transaction.delete.is_some();
         assert!(request.is_write() || !has_change, "{} is listed as a read, but changes an identity", request.name());
+        if context.dry_run {
+            (transaction.put, transaction.delete) = (None, None);
+        }
         Ok::<_, ApiError>(members)
     });
     let result = result.await.map_err(|error| {

@@ -192,25 +192,29 @@ pub fn parameter(parts: &Parts, body: &[u8], name: &str) -> Option<String> {
 
 /// Parses an STS request.
 pub fn parse(parts: &Parts, body: &[u8]) -> Result<Request, ApiError> {
-    let form = form(parts, body);
+    parse_form(&form(parts, body))
+}
+
+/// Parses the parameters of an STS request.
+pub(crate) fn parse_form(form: &Form) -> Result<Request, ApiError> {
     let member = |name: &str| form.get(name).map_or("", String::as_str);
     let action = member("Action");
     let version = member("Version");
 
-    match StsAction::of_form(&form) {
+    match StsAction::of_form(form) {
         Some(StsAction::GetCallerIdentity) => Ok(Request::GetCallerIdentity),
-        Some(StsAction::AssumeRole) => parse_assume_role(&form).map(Request::AssumeRole),
+        Some(StsAction::AssumeRole) => parse_assume_role(form).map(Request::AssumeRole),
         Some(StsAction::AssumeRoleWithWebIdentity) => {
             let identity = WebIdentity::parse(member("WebIdentityToken"))?;
-            let input = identity.apply_to(parse_assume_role(&form)?);
+            let input = identity.apply_to(parse_assume_role(form)?);
             Ok(Request::AssumeRoleWithWebIdentity(input, identity))
         }
-        Some(StsAction::KeyrumCreateSession) => parse_create_session(&form).map(Request::AssumeRole),
+        Some(StsAction::KeyrumCreateSession) => parse_create_session(form).map(Request::AssumeRole),
         Some(StsAction::GetSessionToken) => {
-            reject_mfa(&form)?;
+            reject_mfa(form)?;
             Ok(Request::GetSessionToken(GetSessionTokenInput {
-                duration_seconds: parse_number(&form, "DurationSeconds")?,
-                token_bytes_min: parse_number(&form, "MinimumSessionTokenSize")?,
+                duration_seconds: parse_number(form, "DurationSeconds")?,
+                token_bytes_min: parse_number(form, "MinimumSessionTokenSize")?,
             }))
         }
         None if action.is_empty() => Err(ApiError::client("MissingAction", "The request must name an Action.")),

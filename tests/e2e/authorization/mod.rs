@@ -10,6 +10,7 @@ mod key_stores;
 mod matrix;
 mod multiple_permissions;
 mod organizations;
+mod other_services;
 mod requests;
 mod revocations;
 mod sessions;

@@ -202,6 +202,28 @@ async fn the_client_can_be_in_a_vpc() {
     }
 }
 
+/// Catches a `policy explain` that ignores the cluster's client context, and advice to use a setting that was given.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_denial_states_the_given_client_context() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = organization_file(&dir, &json!({ "StringNotEquals": { "aws:SourceVpce": "vpce-1" } }));
+    let context = ["--client-context=aws:SourceVpce=vpce-1", "--client-context=eu-west-1:aws:SourceVpce=vpce-2"];
+    let dev = small_cluster(&[&["--identities", &file], &context[..]].concat()).await;
+    assert!(is_denied(&dev, STANDBY).await);
+
+    let explain = |region, more: &[&str], status| {
+        run(&dev, &[&["policy", "explain", ACCOUNT, "ListKeys", "--check", "--region", region], more].concat(), status)
+    };
+    explain(FIRST_REGION, &[], 0);
+    explain(FIRST_REGION, &["--identities", &file, context[0]], 0);
+    explain(STANDBY, &["--condition=aws:SourceVpce=vpce-1"], 0);
+    for report in [run(&dev, &["test", "calls"], 0), explain(STANDBY, &[], 1)] {
+        assert!(report.contains("request has aws:SourceVpce=vpce-2"), "{report}");
+        assert!(!report.contains("--client-context"), "{report}");
+    }
+    assert!(!diagnosis(&dev).await.contains("--client-context"));
+}
+
 /// Catches a failover check that ignores the cluster's client context or its own, or that cannot accept a policy there.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_failover_check_knows_where_the_clients_are() {

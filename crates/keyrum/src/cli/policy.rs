@@ -30,9 +30,9 @@ pub(crate) struct Explain {
     /// Caller to check: app, role/app, user/ada, 111122223333:role/app, an ARN, a logical ID, an account ID, or a
     /// service such as sns.amazonaws.com
     pub(crate) principal: String,
-    /// KMS operation to check, such as Encrypt
+    /// Operation of KMS, STS, IAM or the tagging API to check, such as Encrypt or sts:AssumeRole
     pub(crate) operation: String,
-    /// Key to check, given by ID, ARN, alias or logical ID
+    /// Key to check, given by ID, ARN, alias or logical ID. For STS and IAM, the name or ARN of the role or other resource
     pub(crate) key: Option<String>,
     /// Region to check in [default: the Region of the key ARN, or $AWS_REGION, or the cluster's only Region]
     #[arg(long, value_name = "NAME")]

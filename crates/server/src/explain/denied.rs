@@ -14,9 +14,9 @@ use keyrum_types::{Operation, key_arn};
 use serde_json::{Map, Value, json};
 
 use super::{DryRunResult, Explanation, SESSION_POLICIES, report};
-use crate::ApiError;
 use crate::decision::{Denial, truncate};
 use crate::protocol::model::{Model, OperationModel, ShapeKind};
+use crate::{ApiAction, ApiError};
 
 /// Members that are credentials, although the service model does not mark them as sensitive.
 const TOKEN_MEMBERS: [&str; 2] = ["GrantToken", "GrantTokens"];
@@ -88,7 +88,7 @@ impl DeniedCall {
             (None, None) => {
                 let denial = Denial { reason: self.error.message.to_string(), ..Denial::default() };
                 let result = DryRunResult { outcome: Err(self.error), evidence: Vec::new() };
-                (denial, report::explanation(&group.state(), self.operation, caller, &result))
+                (denial, report::explanation(&group.state(), ApiAction::Kms(self.operation.id), caller, &result))
             }
         };
 
@@ -105,7 +105,7 @@ impl DeniedCall {
 fn describe(check: DeniedCheck, operation: &OperationModel, caller: &Caller, error: ApiError) -> (Denial, Explanation) {
     let denial = report::denial(&check.state, caller, &check.evidence);
     let result = DryRunResult { outcome: Err(error), evidence: vec![check.evidence] };
-    (denial, report::explanation(&check.state, operation, caller, &result))
+    (denial, report::explanation(&check.state, ApiAction::Kms(operation.id), caller, &result))
 }
 
 /// Describes this Region's denial of a primary move, for the node that received the request.
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     fn public_members_of(operation: &str, request: &Value) -> (Value, Vec<&'static str>) {
-        let operation = crate::explain::find_operation(operation).unwrap();
+        let operation = Model::get().operation(operation).unwrap();
         let (included, omitted) = public_members(operation, request.to_string().as_bytes());
         (included.into(), omitted)
     }

@@ -22,7 +22,7 @@ pub struct Explanation {
     pub decisions: Vec<Decision>,
     /// Suggestions for changes that would allow a denied request.
     pub advice: Vec<String>,
-    /// For a what-if question, the KMS request that was evaluated.
+    /// For a what-if question, the request that was evaluated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request: Option<Value>,
     /// For a request that was denied, a what-if question that reproduces it.

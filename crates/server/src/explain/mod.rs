@@ -10,16 +10,17 @@ mod denied;
 mod explanation;
 mod new_primary;
 mod not_evaluated;
+mod other_services;
 mod report;
 mod request;
 
 use std::collections::BTreeMap;
 
-use keyrum_authz::Evidence;
+use keyrum_authz::{Evidence, VIA_SERVICE};
 use keyrum_consensus::ReadMode;
 use keyrum_service::{AuditTrace, RequestContext, Service, with_evidence};
 use keyrum_state::{Caller, Key, UNDECLARED_ROLE};
-use keyrum_types::{AccountId, PrincipalError, PrincipalName, account_id_of};
+use keyrum_types::{AccountId, PrincipalError, PrincipalName, Region, account_id_of};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -27,10 +28,12 @@ pub use self::denied::{DeniedCall, ExplainedDenial, describe_denied_move};
 pub use self::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
 use crate::admin::identities::identity_of;
 use crate::backend::Backend;
+use crate::client_context::{ClientCondition, is_network_key, values_in};
 use crate::protocol::error::ApiError;
-use crate::protocol::model::{Model, OperationModel};
+use crate::protocol::model::OperationModel;
 use crate::protocol::validate;
 use crate::service_call::ServiceCall;
+use crate::{ApiAction, ApiService};
 
 /// The session name to use if the principal is a role.
 const DEFAULT_SESSION_NAME: &str = "what-if";
@@ -39,14 +42,14 @@ const DEFAULT_SESSION_NAME: &str = "what-if";
 const SESSION_POLICIES: &str = "keyrum:sessionpolicies";
 
 /// The body of `POST /explain`, which asks whether a principal may perform an operation.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Question {
     /// A [`PrincipalName`], which can be a role session or a service such as `sns.amazonaws.com`.
     pub principal: String,
-    /// The operation, such as `Encrypt`, `kms:Encrypt` or `generate-data-key`.
+    /// The operation, such as `Encrypt`, `generate-data-key` or `sts:AssumeRole`.
     pub operation: String,
-    /// The key's id, ARN or alias.
+    /// The key's id, ARN or alias. For IAM and STS, the name or ARN of the operation's resource.
     #[serde(default)]
     pub key: Option<String>,
     /// The AWS service through which the principal calls, such as `s3`.
@@ -61,7 +64,7 @@ pub struct Question {
     /// Values of condition keys.
     #[serde(default)]
     pub conditions: BTreeMap<String, OneOrMore>,
-    /// Members of the KMS request, by their API names.
+    /// Members of the request, by their API names.
     #[serde(default)]
     pub request: Map<String, Value>,
     /// Whether to evaluate only the checks that UpdatePrimaryRegion makes in the new primary Region.
@@ -69,8 +72,36 @@ pub struct Question {
     pub as_new_primary: bool,
 }
 
+impl Question {
+    /// Returns whether [`key`](Self::key) names a KMS key, and not a resource of IAM.
+    pub fn is_about_key(&self) -> bool {
+        !find_action(&self.operation).is_ok_and(|action| matches!(action.service(), ApiService::Iam | ApiService::Sts))
+    }
+
+    /// Returns the question with the values that `--client-context` gives a real request to `region`. The question's own
+    /// values win, and one about the client's network replaces all that the setting says about it.
+    pub fn with_client_context(&self, context: &[ClientCondition], region: &Region) -> Self {
+        let mut question = self.clone();
+        let is_set = |name: &str| self.conditions.keys().any(|key| key.eq_ignore_ascii_case(name));
+        if keyrum_authz::is_service_name(&self.principal) || self.via_service.is_some() || is_set(VIA_SERVICE) {
+            return question;
+        }
+
+        let has_network = self.conditions.keys().any(|key| is_network_key(key));
+        for (key, value) in values_in(context, region) {
+            let is_replaced = is_set(&key) || has_network && is_network_key(&key);
+            if let Some(value) = value
+                && !is_replaced
+            {
+                question.conditions.insert(key, OneOrMore::One(value));
+            }
+        }
+        question
+    }
+}
+
 /// The values of a condition key.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum OneOrMore {
     /// A single value.
@@ -98,31 +129,49 @@ pub(crate) struct DryRunResult {
 /// 503 if the Region cannot evaluate it.
 pub(crate) async fn explain_question(service: &Service, question: Question) -> Result<Explanation, (u16, String)> {
     let bad_request = |message: String| (400, message);
-    let operation = find_operation(&question.operation).map_err(bad_request)?;
+    let action = find_action(&question.operation).map_err(bad_request)?;
     let state = service.group().read(ReadMode::Linearizable).await.map_err(|error| (503, error.to_string()))?;
     let mut caller = resolve_caller(service, &state, &question).map_err(bad_request)?;
-    let builder = request::RequestBuilder { service, state: &state, operation };
-    let request = Value::Object(builder.build(&question, &mut caller).await.map_err(bad_request)?);
-
-    let context = dry_run_context(caller);
-    let dry_run_result = if question.as_new_primary {
-        new_primary::dry_run(service, operation, &context, &request).await.map_err(bad_request)?
-    } else {
-        dry_run(service, operation, &context, request.to_string().as_bytes()).await
+    let evaluated = match action {
+        ApiAction::Kms(id) => evaluate_kms(service, &state, OperationModel::of(id), &question, &mut caller).await,
+        ApiAction::Iam(operation) => other_services::iam(service, operation, &question, &mut caller).await,
+        ApiAction::Sts(action) => other_services::sts(service, &state, action, &question, &mut caller).await,
+        ApiAction::Tagging(id) => other_services::tagging(service, &state, id, &question, &mut caller).await,
     };
+    let (request, dry_run_result) = evaluated.map_err(bad_request)?;
     if let Err(error) = &dry_run_result.outcome
         && error.status >= 500
     {
         return Err((503, error.message.to_string()));
     }
 
-    let mut explanation = report::explanation(&state, operation, &context.caller, &dry_run_result);
+    let mut explanation = report::explanation(&state, action, &caller, &dry_run_result);
     explanation.request = Some(request);
-    explanation.not_evaluated = not_evaluated::list(service, &question, &context.caller, &explanation).await;
+    explanation.not_evaluated = not_evaluated::list(service, &question, &caller, &explanation).await;
     if dry_run_result.outcome.is_ok() {
         new_primary::mark_pending(&mut explanation);
     }
     Ok(explanation)
+}
+
+/// Builds the KMS request of a question, and returns it with the result of its dry run.
+async fn evaluate_kms(
+    service: &Service,
+    state: &keyrum_state::State,
+    operation: &'static OperationModel,
+    question: &Question,
+    caller: &mut Caller,
+) -> Result<(Value, DryRunResult), String> {
+    let builder = request::RequestBuilder { service, state, operation };
+    let request = Value::Object(builder.build(question, caller).await?);
+
+    let context = dry_run_context(caller.clone());
+    let result = if question.as_new_primary {
+        new_primary::dry_run(service, operation, &context, &request).await?
+    } else {
+        dry_run(service, operation, &context, request.to_string().as_bytes()).await
+    };
+    Ok((request, result))
 }
 
 /// Validates a request, and executes it as a dry run.
@@ -161,25 +210,30 @@ fn dry_run_context(caller: Caller) -> RequestContext {
     }
 }
 
-/// Finds an operation by name, ignoring case, hyphens and a prefix such as `kms:`.
-fn find_operation(text: &str) -> Result<&'static OperationModel, String> {
+/// Finds an operation of any service by name, ignoring case and hyphens. The name may have its service's prefix.
+fn find_action(text: &str) -> Result<ApiAction, String> {
     let normalize = |text: &str| text.replace('-', "").to_ascii_lowercase();
-    let name = text.split_once(':').map_or(text, |(_, name)| name);
+    let (prefix, name) = text.split_once(':').unwrap_or(("", text));
     let normalized = match normalize(name) {
         // ReEncrypt is one operation, but has two policy actions.
         name if name == "reencryptfrom" || name == "reencryptto" => "reencrypt".to_owned(),
         name => name,
     };
-    let mut operations = Model::get().operations().iter();
-    let matching = operations.find(|operation| normalize(operation.name) == normalized);
-    matching.ok_or_else(|| {
-        let known = Model::get().operations().iter().map(|operation| operation.name);
-        let hint = match keyrum_types::similar_names(name, known)[..] {
-            [] => "use an API operation name such as Encrypt or CreateGrant".to_owned(),
+
+    let Some(action) = ApiAction::all().find(|action| normalize(action.name()) == normalized) else {
+        let hint = match keyrum_types::similar_names(name, ApiAction::all().map(ApiAction::name))[..] {
+            [] => "use an API operation name such as Encrypt or AssumeRole".to_owned(),
             ref similar => format!("did you mean {}?", similar.join(", ")),
         };
-        format!("KMS has no operation {text:?}; {hint}")
-    })
+        return Err(format!("KMS has no operation {text:?}, and neither has STS, IAM or the tagging API; {hint}"));
+    };
+
+    let service = action.service();
+    let policy_prefix = if service == ApiService::Tagging { "tag" } else { service.name() };
+    if !["", policy_prefix, service.name()].contains(&&*prefix.to_ascii_lowercase()) {
+        return Err(format!("Keyrum does not serve {text:?}; did you mean {policy_prefix}:{action}?"));
+    }
+    Ok(action)
 }
 
 /// Returns the caller of the request that a question asks about.

@@ -5,6 +5,7 @@ use keyrum_state::Caller;
 use keyrum_types::{PrincipalName, Region};
 
 use super::{DEFAULT_SESSION_NAME, Explanation, Question, new_primary};
+use crate::client_context::is_vpc_key;
 
 /// Returns one sentence or two for each thing that an explanation does not cover.
 pub(super) async fn list(
@@ -61,6 +62,8 @@ fn unknown_caller_details(question: &Question, caller: &Caller, explanation: &Ex
     // The connection of an AWS service has a fixed address, and uses TLS.
     let connection_keys = match caller.details.source_ip {
         Some(_) => &["aws:UserAgent"][..],
+        // A request through a VPC endpoint has no `aws:SourceIp`.
+        None if question.conditions.keys().any(|key| is_vpc_key(key)) => &["aws:UserAgent", "aws:SecureTransport"],
         None => &["aws:UserAgent", "aws:SourceIp", "aws:SecureTransport"],
     };
     let unknown = connection_keys.iter().filter(|key| is_tested(key) && !sets_condition(question, key));
@@ -73,6 +76,11 @@ fn unknown_caller_details(question: &Question, caller: &Caller, explanation: &Ex
         matches!(caller.arn.parse(), Ok(PrincipalName::Session(_, name)) if name == DEFAULT_SESSION_NAME);
     if has_default_session && is_tested("aws:userid") {
         notes.push("The session's name in aws:userid, which a statement tests. Give the principal as assumed-role/ROLE/SESSION.".to_owned());
+    }
+    if is_tested("sts:RoleSessionName") && !question.request.contains_key("RoleSessionName") {
+        notes.push(
+            "The new session's name, which a statement tests. Set the request parameter RoleSessionName.".to_owned(),
+        );
     }
     notes
 }

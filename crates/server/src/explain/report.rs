@@ -12,14 +12,14 @@ use keyrum_authz::{
 };
 use keyrum_service::CUSTOM_MATERIAL_TAG;
 use keyrum_state::{Caller, ControlPolicy, Feature, GrantPrincipal, Key, KeyRef, State};
-use keyrum_types::{Arn, GrantOperation, Resource, resource_of};
+use keyrum_types::{Arn, GrantOperation, Resource, account_id_of, resource_of};
 use serde_json::Value;
 
 use super::DryRunResult;
 use super::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
-use crate::client_context::settable_key;
+use crate::client_context::{describe_given, settable_key};
 use crate::decision::{Denial, client_advice};
-use crate::protocol::model::OperationModel;
+use crate::{ApiAction, ApiService};
 
 /// The maximum number of a key's grants to search for near matches.
 const GRANTS_SEARCHED_MAX: usize = 1000;
@@ -31,14 +31,10 @@ const GRANTS_REPORTED_MAX: usize = 5;
 const RESOURCES_REPORTED_MAX: usize = 8;
 
 /// Returns the explanation of a dry run.
-pub(super) fn explanation(
-    state: &State,
-    operation: &OperationModel,
-    caller: &Caller,
-    dry_run: &DryRunResult,
-) -> Explanation {
-    let context = ExplanationContext { state, caller };
-    let denied = matches!(&dry_run.outcome, Err(error) if error.code == "AccessDeniedException");
+pub(super) fn explanation(state: &State, action: ApiAction, caller: &Caller, dry_run: &DryRunResult) -> Explanation {
+    let context = ExplanationContext { state, caller, service: action.service() };
+    let denied =
+        matches!(&dry_run.outcome, Err(error) if matches!(error.code, "AccessDeniedException" | "AccessDenied"));
     let reached_authorization = !dry_run.evidence.is_empty() || dry_run.outcome.is_ok();
     let message =
         dry_run.outcome.as_ref().err().map(|error| if error.message.is_empty() { error.code } else { &*error.message });
@@ -47,7 +43,7 @@ pub(super) fn explanation(
     // A denial ends the operation, so the last decision is the one to give advice on.
     let denial = dry_run.evidence.last().filter(|_| denied);
     Explanation {
-        operation: operation.name.to_owned(),
+        operation: action.name().to_owned(),
         principal: caller.arn.clone(),
         region: state.region().as_str().to_owned(),
         allowed: if denied { Some(false) } else { reached_authorization.then_some(true) },
@@ -60,7 +56,7 @@ pub(super) fn explanation(
 
 /// Returns the policy and the statement that decided a denial.
 pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Denial {
-    let context = ExplanationContext { state, caller };
+    let context = ExplanationContext { state, caller, service: ApiService::Kms };
     let deny =
         evidence.statements.iter().find(|item| item.denies()).map(|item| context.explain_statement(evidence, item));
 
@@ -87,29 +83,39 @@ pub(super) fn denial(state: &State, caller: &Caller, evidence: &Evidence) -> Den
         (reason, _) => reason.as_ref().map_or_default(ToString::to_string),
     };
 
+    let mut client_keys = context.client_keys(evidence);
+    if describe_given(&client_keys, caller).is_some() {
+        client_keys.clear();
+    }
+
     Denial {
-        action: Some(qualified_action(evidence)),
+        action: Some(context.qualified_action(evidence)),
         resource: Some(evidence.resource.clone()),
         reason,
         policy,
         statement: deny.as_ref().map(|deny| deny.number),
         sid: deny.and_then(|deny| deny.sid.as_str().map(str::to_owned)),
         advice: Vec::new(),
-        client_keys: context.client_keys(evidence),
+        client_keys,
     }
-}
-
-/// Returns a decision's action with its service prefix.
-fn qualified_action(evidence: &Evidence) -> String {
-    format!("{}:{}", keyrum_authz::service_of(evidence.action), evidence.action)
 }
 
 struct ExplanationContext<'a> {
     state: &'a State,
     caller: &'a Caller,
+    service: ApiService,
 }
 
 impl ExplanationContext<'_> {
+    /// Returns a decision's action with its service prefix.
+    fn qualified_action(&self, evidence: &Evidence) -> String {
+        let prefix = match self.service {
+            ApiService::Iam | ApiService::Sts => self.service.name(),
+            ApiService::Kms | ApiService::Tagging => keyrum_authz::service_of(evidence.action),
+        };
+        format!("{prefix}:{}", evidence.action)
+    }
+
     fn decision(&self, evidence: &Evidence) -> Decision {
         let mut evaluated: Vec<_> = evidence.statements.iter().collect();
         // List a matching Deny first, because it determines the result.
@@ -119,7 +125,7 @@ impl ExplanationContext<'_> {
         let key = self.key(evidence);
         let grant = evidence.grant.zip(key).and_then(|(id, key)| self.state.grant(key.reference(), id));
         Decision {
-            action: qualified_action(evidence),
+            action: self.qualified_action(evidence),
             resource: evidence.resource.clone(),
             allowed: evidence.denied.is_none(),
             reason: evidence.denied.as_ref().map(ToString::to_string),
@@ -187,6 +193,11 @@ impl ExplanationContext<'_> {
                 let text = self.caller.details.session_policies.get(index);
                 ("session policy".to_owned(), text.cloned().unwrap_or_default())
             }
+            PolicySource::Resource if self.service == ApiService::Sts => {
+                let name = evidence.resource.rsplit('/').next().unwrap_or_default();
+                let role = account_id_of(&evidence.resource).and_then(|account| self.state.role(account, name));
+                (format!("trust policy of role {name}"), role.map_or("", |role| role.trust.text()).to_owned())
+            }
             PolicySource::Resource => {
                 let text = self.key(evidence).map(|key| self.state.key_policy_document(key));
                 ("key policy".to_owned(), text.unwrap_or_default())
@@ -235,7 +246,7 @@ impl ExplanationContext<'_> {
         let requester = self.state.resolve_caller(self.caller);
         let role = requester.as_ref().and_then(|requester| requester.requester().role_arn.map(str::to_owned));
         let principal = role.as_ref().unwrap_or(&self.caller.arn);
-        let permission = format!("allows {} on {resource_label}", qualified_action(evidence));
+        let permission = format!("allows {} on {resource_label}", self.qualified_action(evidence));
         let identity_policy = format!("an identity policy for {principal} that {permission}");
         let key_policy_or_grant = format!("a key policy statement or a grant that allows this action for {principal}");
         let is_service = self.caller.is_service();
@@ -250,8 +261,10 @@ impl ExplanationContext<'_> {
             | DeniedReason::DeniedBySessionPolicy
             | DeniedReason::DeniedByControlPolicy { .. }
             | DeniedReason::DeniedByPermissionsBoundary => {
-                let on_client = client_advice(&self.client_keys(evidence));
-                return [self.explicit_deny_advice(evidence)].into_iter().chain(on_client).collect();
+                return [self.explicit_deny_advice(evidence)].into_iter().chain(self.client_advice(evidence)).collect();
+            }
+            DeniedReason::NoResourceBasedPolicy if self.service == ApiService::Sts => {
+                format!("Add a statement to the role's trust policy that allows {}.", self.qualified_action(evidence))
             }
             DeniedReason::NoResourceBasedPolicy if is_service && is_aws_managed => {
                 format!(
@@ -296,11 +309,17 @@ impl ExplanationContext<'_> {
         };
 
         let mut advice = vec![main_advice];
-        advice.extend(client_advice(&self.client_keys(evidence)));
+        advice.extend(self.client_advice(evidence));
         advice.extend(self.unevaluated_policies());
         advice.extend(self.near_match_statements(evidence, reason));
         advice.extend(self.near_match_grants(evidence));
         advice
+    }
+
+    /// Returns the client's values on which a denial depends, or else how to give them.
+    fn client_advice(&self, evidence: &Evidence) -> Option<String> {
+        let keys = self.client_keys(evidence);
+        describe_given(&keys, self.caller).or_else(|| client_advice(&keys))
     }
 
     /// Returns the condition keys that `--client-context` can set, and that the deciding Deny tests or that keep an

@@ -66,7 +66,7 @@ const KEY_MEMBERS: [&str; 4] = ["KeyId", "SourceKeyId", "DestinationKeyId", "Tar
 const ALTERNATIVES: [(&str, &str); 2] = [("GranteePrincipal", "GranteeServicePrincipal"), ("NumberOfBytes", "KeySpec")];
 
 /// The placeholder for a string whose value does not matter.
-const PLACEHOLDER: &str = "what-if";
+pub(super) const PLACEHOLDER: &str = "what-if";
 
 /// Builds the request for one operation.
 pub(super) struct RequestBuilder<'a> {
@@ -272,17 +272,7 @@ impl RequestBuilder<'_> {
         caller: &mut Caller,
     ) -> Result<(), String> {
         let lower = key.to_ascii_lowercase();
-        let first =
-            values.first().ok_or_else(|| format!("the condition key {key} has no value; specify at least one"))?;
-
-        if lower == SESSION_POLICIES {
-            caller.details.session_policies = values.to_vec();
-            return Ok(());
-        }
-        // The first key has already been used to resolve the principal, and only AssumeRole reads the second.
-        if key == UNDECLARED_ROLE || key == keyrum_state::TRANSITIVE_TAGS {
-            return Ok(());
-        }
+        let first = first_value(key, values)?;
 
         // These two condition keys end with a name: that of an encryption context entry, or that of a tag.
         let context_prefix = "kms:encryptioncontext:";
@@ -316,34 +306,55 @@ impl RequestBuilder<'_> {
             return Ok(());
         }
 
-        self.set_caller_condition_key(key, values, caller)
+        set_caller_condition_key(self.operation.name, key, values, caller)
+    }
+}
+
+fn first_value<'v>(key: &str, values: &'v [String]) -> Result<&'v String, String> {
+    values.first().ok_or_else(|| format!("the condition key {key} has no value; specify at least one"))
+}
+
+/// Sets a condition key that describes the caller: its session policies, `kms:ViaService`, or a global key that Keyrum
+/// does not derive. Fails for any other key.
+pub(super) fn set_caller_condition_key(
+    operation: &str,
+    key: &str,
+    values: &[String],
+    caller: &mut Caller,
+) -> Result<(), String> {
+    let lower = key.to_ascii_lowercase();
+    first_value(key, values)?;
+
+    if lower == SESSION_POLICIES {
+        caller.details.session_policies = values.to_vec();
+        return Ok(());
+    }
+    // The first key has already been used to resolve the principal, and the second only passes tags to a new session.
+    if key == UNDECLARED_ROLE || key == keyrum_state::TRANSITIVE_TAGS {
+        return Ok(());
     }
 
-    /// Sets a condition key that describes the caller: `kms:ViaService`, or a global key that Keyrum does not derive.
-    /// Fails for any other key.
-    fn set_caller_condition_key(&self, key: &str, values: &[String], caller: &mut Caller) -> Result<(), String> {
-        let lower = key.to_ascii_lowercase();
-        let is_settable_global =
-            lower.starts_with("aws:") && !DERIVED_CONDITION_KEYS.iter().any(|item| lower.starts_with(item));
-        if let (keyrum_authz::VIA_SERVICE, [via]) = (lower.as_str(), values) {
-            caller.call_through(via.clone());
-            return Ok(());
-        }
-        if is_settable_global || lower == keyrum_authz::VIA_SERVICE {
-            caller.conditions.insert(lower, values.to_vec());
-            return Ok(());
-        }
-        let name = self.operation.name;
-        Err(if lower.starts_with("aws:") || lower.starts_with("kms:") {
-            format!(
-                "the condition key {key} cannot be set for {name}: either Keyrum derives it \
-                     from the principal, the KMS key and the request, or {name} does not support \
-                     it; omit this condition key"
-            )
-        } else {
-            format!("{key} is not a condition key; condition keys start with aws: or kms:")
-        })
+    let is_settable_global =
+        lower.starts_with("aws:") && !DERIVED_CONDITION_KEYS.iter().any(|item| lower.starts_with(item));
+    if let (keyrum_authz::VIA_SERVICE, [via]) = (lower.as_str(), values) {
+        caller.call_through(via.clone());
+        return Ok(());
     }
+    if is_settable_global || lower == keyrum_authz::VIA_SERVICE {
+        caller.conditions.insert(lower, values.to_vec());
+        return Ok(());
+    }
+
+    Err(match lower.split_once(':') {
+        Some(("aws" | "kms", _)) => format!(
+            "the condition key {key} cannot be set for {operation}: either Keyrum derives it from the principal, the \
+             KMS key and the request, or {operation} does not support it; omit this condition key"
+        ),
+        Some(("iam" | "sts", _)) => {
+            format!("the condition key {key} cannot be set; set the request parameter from which it comes")
+        }
+        _ => format!("{key} is not a condition key; condition keys start with aws: or kms:"),
+    })
 }
 
 fn insert_if_absent(request: &mut Map<String, Value>, member: &str, value: impl FnOnce() -> Value) {

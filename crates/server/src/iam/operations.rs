@@ -38,6 +38,23 @@ impl Operation {
     pub(crate) fn is_write(&self) -> bool {
         self.access == Access::Write
     }
+
+    pub(crate) fn required_parameters(&self) -> impl Iterator<Item = &'static str> {
+        self.required.split_whitespace()
+    }
+
+    /// Returns the parameter that names the operation's target, unless it has none.
+    pub(crate) fn target_parameter(&self) -> Option<&'static str> {
+        let members = self.kind.members();
+        let parameter = match self.kind {
+            EntityKind::Account => return None,
+            _ if self.name.strip_prefix("List") == Some(members.list) => return None,
+            EntityKind::Policy if self.name != "CreatePolicy" => "PolicyArn",
+            _ => members.name,
+        };
+        // Only a user can be implied, by the caller.
+        (self.kind == EntityKind::User || self.required_parameters().any(|name| name == parameter)).then_some(parameter)
+    }
 }
 
 impl PartialEq for Operation {
