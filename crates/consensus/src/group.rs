@@ -112,6 +112,11 @@ impl Group {
         self.inner.shared.view().state.clone()
     }
 
+    /// Returns the log index that [`state`](Self::state) reflects. The history may not have that entry yet.
+    pub fn state_index(&self) -> LogIndex {
+        self.inner.shared.view().index
+    }
+
     /// Returns whether this node considers itself the leader. It may have been deposed without knowing it.
     pub fn is_leader(&self) -> bool {
         self.inner.leadership.leader() == Some(self.inner.config.node)

@@ -56,6 +56,16 @@ async function denial(call) {
 }
 
 /**
+ * Returns what reruns of a failed call have shown. Only a test cluster reruns calls, and only its recent ones.
+ * @param {any} call
+ */
+async function reruns(call) {
+  /** @type {{ lines: string[] }} */
+  const { lines } = await show('cause', { request_id: call.request_id });
+  return lines.length > 0 && [h('h2', null, 'Reruns'), h('ul', { class: 'reruns' }, lines.map((line) => h('li', null, line)))];
+}
+
+/**
  * Returns the button that adds a row with a call's details below its line, and removes that row again.
  * @param {any} call
  */
@@ -71,8 +81,9 @@ function detailsButton(call) {
       return;
     }
 
-    const why = h('div');
-    line.after(h('tr', { class: 'explained' }, h('td', { colspan: HEADINGS.length, class: 'text' }, callFacts(call), why)));
+    const [cause, why] = [h('div'), h('div')];
+    line.after(h('tr', { class: 'explained' }, h('td', { colspan: HEADINGS.length, class: 'text' }, callFacts(call), cause, why)));
+    if (call.error) reruns(call).then((parts) => fill(cause, parts), (error) => fill(cause, requestError(error).message));
     if (isDenied(call)) fill(why, await denial(call).catch((error) => requestError(error).message));
   });
   return button;

@@ -106,7 +106,7 @@ impl Backend {
     }
 
     /// Returns a view by name. `past` is a key's state at an earlier log index, `calls` lists the recent KMS requests,
-    /// `people` lists the users and roles, and `stand-ins` has the settings of the mock key stores.
+    /// `cause` explains a failed one, `people` lists the users and roles, and `stand-ins` has the settings of the mock key stores.
     async fn view(&self, view: &str, query: &Query) -> JsonResult {
         match view {
             "cluster" => Ok(json!({ "regions": self.sample().await?.full_json() })),
@@ -131,6 +131,10 @@ impl Backend {
             "calls" => {
                 let proxy_page = |query| self.proxy_feed.page(query, self.world.clock.now()).ok();
                 node_queries::recent_calls(proxy_page, self.admin_clients().await?, query).await
+            }
+            "cause" => {
+                let request_id: String = required_parameter(query, "request_id")?;
+                Ok(json!({ "lines": keyrum_control::diagnosis::explain_request(&self.cluster, &request_id).await? }))
             }
             "people" => {
                 Ok(json!({ "people": self.principals(optional_parameter(query, "region")?).await?.principal_arns() }))

@@ -25,6 +25,7 @@ use keyrum_server::admin::domain_key::{ChangedVersion, DomainKeyAction, DomainKe
 use keyrum_server::admin::identities::{IdentityAction, IdentityChange, IdentityList};
 use keyrum_server::admin::keys::KeyPage;
 use keyrum_server::explain::Explanation;
+use keyrum_server::explain::rerun::{RerunReport, RerunRequest};
 use keyrum_server::history::{LogPage, LogRequest, LogResponse};
 use keyrum_server::http::client;
 use keyrum_server::{FeedPage, RecoveryRequest, recovery_body, recovery_record};
@@ -377,6 +378,11 @@ impl AdminClient {
     /// [`Question`](keyrum_server::explain::Question), or JSON from a browser for the node to validate.
     pub async fn explain(&self, question: impl Serialize) -> Result<Explanation, AdminError> {
         self.post("/explain", question, GROUP_TIMEOUT).await
+    }
+
+    /// Dry-runs a failed request with variations, and returns where it succeeds.
+    pub async fn rerun(&self, request: &RerunRequest) -> Result<RerunReport, AdminError> {
+        self.post("/rerun", request, READ_TIMEOUT).await
     }
 
     /// Returns the page of the Region's keys that the console's `query` selects.

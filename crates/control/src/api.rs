@@ -160,10 +160,7 @@ impl ControlServer {
                 let notices = review(&self.cluster, parse_optional_body(body)?).await?;
                 report_response(&json!({ "notices": notices }), None)
             }
-            ("POST", "diagnosis") => {
-                let causes = diagnose(&self.cluster, parse_optional_body(body)?).await?;
-                report_response(&json!({ "causes": causes }), None)
-            }
+            ("POST", "diagnosis") => report_response(&diagnose(&self.cluster, parse_optional_body(body)?).await?, None),
             ("GET", "log") => {
                 report_response(&controller.history_from_parameters(form_pairs(query).collect::<Vec<_>>()).await?, None)
             }
@@ -219,7 +216,7 @@ impl keyrum_endpoint::ControlApi for ControlServer {
 }
 
 /// Parses a body whose members are all optional, so that it may be empty.
-fn parse_optional_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
+pub fn parse_optional_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
     parse_body(if body.is_empty() { b"{}" } else { body })
 }
 
@@ -233,8 +230,15 @@ pub fn parse_call_filter(query: &str) -> Result<CallFilter, HttpError> {
                 let invalid = |_| HttpError(400, format!("{value:?} is not a Region name, such as us-east-1"));
                 filter.region = Some(value.parse().map_err(invalid)?);
             }
+            "explain" => {
+                let invalid = |_| HttpError(400, format!("explain must be true or false, not {value:?}"));
+                filter.explain = value.parse().map_err(invalid)?;
+            }
             _ => {
-                return Err(HttpError(400, format!("unknown query parameter {name:?}; use operation or region")));
+                return Err(HttpError(
+                    400,
+                    format!("unknown query parameter {name:?}; use operation, region or explain"),
+                ));
             }
         }
     }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use hyper::Method;
-use keyrum_endpoint::api_faults::{ApiOperation, CallFilter, CallList, operation_named};
+use keyrum_endpoint::api_faults::{ApiOperation, CallFilter, CallList, RerunInputs, operation_named};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::NodeName;
 use keyrum_server::ApiService;
@@ -28,7 +28,6 @@ use crate::discovery::RunningCluster;
 use crate::discovery::identities::{FoundIdentities, IdentityLookup};
 use crate::discovery::leader::OrLeader;
 use crate::discovery::run_file::RunFile;
-use crate::failover;
 use crate::fault_tolerance::{self, ProbeReport};
 use crate::faults::ledger::{LedgerEntry, lags_hid_nothing};
 use crate::faults::{self, FaultInjector, FaultReport, FaultRequest, InjectionResult};
@@ -41,6 +40,7 @@ use crate::status::{self, NodeReport};
 use crate::supervisor::protocol::{
     ApiFaultRequest, HealReport, LedgerRequest, NO_SUCH_SNAPSHOT, Reply, Request, RequestHandler,
 };
+use crate::{diagnosis, failover};
 
 /// A cluster's data directory, and its supervisor if the supervisor runs in this process.
 #[derive(Clone)]
@@ -140,6 +140,13 @@ impl LocalCluster {
 
     pub(crate) async fn all_calls(&self) -> Result<CallList, ControlError> {
         self.calls(CallFilter::default()).await
+    }
+
+    pub(crate) async fn rerun_inputs(&self) -> Result<RerunInputs, ControlError> {
+        match self.request(Request::ApiFaults { request: ApiFaultRequest::RerunInputs }).await? {
+            Reply::RerunInputs(inputs) => Ok(inputs),
+            other => Err(unexpected(other)),
+        }
     }
 
     async fn calls(&self, filter: CallFilter) -> Result<CallList, ControlError> {
@@ -384,12 +391,18 @@ impl Controller {
                     warning = Some(error.cause());
                 }
 
-                Ok(CallList { warning, ..local.calls(filter).await? })
+                let explains = filter.explain;
+                let mut list = CallList { warning, ..local.calls(filter).await? };
+                if explains {
+                    diagnosis::explain_recent(local, &mut list.calls).await?;
+                }
+                Ok(list)
             }
             Self::Remote(url) => {
                 let operation = filter.operation.map(|name| format!("operation={name}"));
                 let region = filter.region.map(|name| format!("region={name}"));
-                let query: Vec<_> = operation.into_iter().chain(region).collect();
+                let explain = filter.explain.then(|| "explain=true".to_owned());
+                let query: Vec<_> = operation.into_iter().chain(region).chain(explain).collect();
                 url.query(&format!("calls?{}", query.join("&"))).await
             }
         }

@@ -37,7 +37,7 @@ pub(crate) async fn check(running: &RunningCluster, request: Request) -> Result<
 }
 
 /// Returns what the check needs to know about a cluster.
-pub(crate) async fn read_cluster(running: &RunningCluster) -> Cluster {
+async fn read_cluster(running: &RunningCluster) -> Cluster {
     let world = World::real();
     let mut cluster = Cluster {
         regions: running.order.clone(),
@@ -86,7 +86,8 @@ async fn forwarded_gaps(world: &World, cluster: &RunningCluster) -> Vec<Gap> {
     gaps
 }
 
-async fn read_state(cluster: &RunningCluster, region: &Region) -> Result<State, Failure> {
+/// Returns a Region's latest state.
+pub(crate) async fn read_state(cluster: &RunningCluster, region: &Region) -> Result<State, Failure> {
     let admin = RegionClient::of(cluster, region).serving_node().await?;
     let pinned: PinnedState = admin.recovery(&RecoveryRequest::Pin).await?;
     let mut decoder = StateDecoder::new();

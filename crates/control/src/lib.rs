@@ -13,7 +13,7 @@ pub mod clock;
 pub mod command_lock;
 pub mod controller;
 pub mod date_time;
-mod diagnosis;
+pub mod diagnosis;
 pub mod discovery;
 mod error;
 pub mod explain;

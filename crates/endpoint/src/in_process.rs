@@ -119,8 +119,12 @@ impl Endpoint {
 impl LocalNodes {
     /// Responds to a proxy in another process, which needs the names of the key and caller to match its API faults.
     async fn respond_with_names(&self, request: &ApiRequest<'_>) -> HttpResponse {
+        // The proxy passes a client's own request for names on, so declared credentials must not get the caller.
+        let shares_caller =
+            request.http.client.is_logged_by_proxy && self.settings.credentials == AcceptedCredentials::Any;
         match self.resolve_names(request).await {
-            Ok(names) => json_response(names.to_json()),
+            Ok(names) if shares_caller => json_response(names.to_json()),
+            Ok(names) => json_response(KeyAndCallerNames { caller: None, ..names }.to_json()),
             Err(error) => error_response(&error),
         }
     }

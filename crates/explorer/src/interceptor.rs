@@ -17,12 +17,13 @@ use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Request, Response};
-use keyrum_control::api::parse_call_filter;
+use keyrum_control::api::{parse_call_filter, parse_optional_body};
 use keyrum_control::controller::LocalCluster;
+use keyrum_control::diagnosis::diagnose_briefly;
 use keyrum_control::faults::{FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, parse_body, respond};
 use keyrum_endpoint::api_faults::{
-    ApiFault, ApiFaultEffect, ApiFaultInjection, ApiFaults, CallLog, NO_RESPONSE, OtherFailure,
+    ApiFault, ApiFaultEffect, ApiFaultInjection, ApiFaults, CallFilter, CallLog, NO_RESPONSE, OtherFailure,
 };
 use keyrum_endpoint::hook_response;
 use keyrum_endpoint::route::classify;
@@ -554,6 +555,8 @@ impl Interceptor {
                     return hook_response(respond(list));
                 }
             }
+            // A test has failed. Its report has the same calls, in a form that cannot be taken for the command's output.
+            ("POST", "/_keyrum/diagnosis") => return hook_response(respond(self.brief_report(&request.body).await)),
             // The command injects or clears a fault of its own.
             (method @ ("POST" | "DELETE"), "/_keyrum/faults") => {
                 lock(&self.observations).has_own_fault = method == "POST"
@@ -608,6 +611,14 @@ impl Interceptor {
             _ => {}
         }
         self.forward(Request::from_parts(request.parts, request.body)).await
+    }
+
+    /// Returns the calls and faults of a failed test, without causes and error messages.
+    async fn brief_report(&self, body: &[u8]) -> Result<Value, HttpError> {
+        let has_fault = lock(&self.observations).has_fault_since_reset();
+        let own_calls = has_fault.then(|| self.effects.log.list(&CallFilter::default()));
+        let cluster = LocalCluster::at(self.cluster.data_dir.clone());
+        Ok(json!(diagnose_briefly(&cluster, parse_optional_body(body)?, own_calls).await?))
     }
 
     /// Forwards a request to the cluster. If that fails, the client's connection is reset.

@@ -82,7 +82,7 @@ pub use probe::Probe;
 pub use recorded::RecordedCalls;
 pub use report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Status, Unreachable};
 pub use selection::{CheckError, Request};
-pub use test_report::{Explanation, FailedCall, compare_members, explain_outage};
+pub use test_report::{Difference, FailedCall, compare_members};
 
 use footnotes::Footnotes;
 use gaps::Gaps;

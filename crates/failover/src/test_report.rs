@@ -1,17 +1,18 @@
-//! Applies the check to the calls of a failed test, and words each finding as one line of the test's report.
+//! Applies the check to a failed call of a test, and words each finding as one line of the test's report.
 //!
 //! For example, Decrypt by `alias/orders` fails in eu-west-1. The same request would succeed at the family's member in
 //! us-east-1, which is then the *model*. [`compare_members`] reports what the model has, and eu-west-1 lacks: the alias.
 //!
 //! The states are read after the test. A difference is therefore reported only if it would cause the call's error.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use keyrum_server::decision::CallDecision;
 use keyrum_service::check_state;
 use keyrum_state::{Key, KeyRef, State};
-use keyrum_types::{AccountId, AliasName, Arn, MultiRegionRole, Operation, Region};
+use keyrum_types::{AccountId, AliasName, Arn, Region};
 
+use crate::Cluster;
 use crate::diagnose::access::{Causes, Denial, missing_identity};
 use crate::diagnose::key::{no_replica, unusable, wrong_alias};
 use crate::findings::{Failure, Findings, Remark};
@@ -20,20 +21,9 @@ use crate::kind::Kind;
 use crate::operations::Operations;
 use crate::recorded::{action_of, alias_in, probe_of};
 use crate::regional_key::RegionalKey;
-use crate::report::{Cause, Finding, Place, Status};
+use crate::report::{Cause, Finding};
 use crate::side::Side;
 use crate::site::{Policies, Site};
-use crate::text::list;
-use crate::{Cluster, Request};
-
-/// The operations that a replica rejects.
-const PRIMARY_ONLY: [Operation; 5] = [
-    Operation::ReplicateKey,
-    Operation::UpdatePrimaryRegion,
-    Operation::RotateKeyOnDemand,
-    Operation::EnableKeyRotation,
-    Operation::DisableKeyRotation,
-];
 
 /// A call that a Region has rejected.
 pub struct FailedCall<'c> {
@@ -51,76 +41,38 @@ pub struct FailedCall<'c> {
     pub error: &'c str,
 }
 
-/// One line of a test's report.
-pub struct Explanation {
-    /// The line.
+/// A difference between two members of a family.
+pub struct Difference {
+    /// The difference in words.
     pub text: String,
-    /// The cause and its place, if the line words a finding.
-    source: Option<(Cause, Place)>,
+    /// The change that would remove it, unless that would not help a test.
+    pub fix: Option<String>,
 }
 
-impl From<String> for Explanation {
-    fn from(text: String) -> Self {
-        Self { text, source: None }
-    }
-}
-
-impl Explanation {
-    /// Returns whether both lines are about one cause.
-    pub fn has_cause_of(&self, other: &Self) -> bool {
-        self.text == other.text || (self.source.is_some() && self.source == other.source)
-    }
-
-    /// Words a finding about the keys of a Region, which have these names.
-    fn of_finding(finding: &Finding, keys: &str, region: &Region) -> Self {
+impl Difference {
+    /// Words a finding about a key of a Region, which has this name.
+    fn of_finding(finding: &Finding, key: &str, region: &Region) -> Self {
         let Finding { problem, reason, fix, .. } = finding;
-        // Some fixes name flags of `keyrum failover check`, which do not help a test.
-        let text = match (finding.cause, &finding.kind) {
-            (Cause::NoReplica, Kind::SingleRegionKey) => format!("{keys} is a single-Region key of {region}."),
-            (Cause::NoReplica, Kind::ManagedKey) => format!("{keys} is an AWS managed key of {region}."),
-            (Cause::NoReplica, Kind::PendingReplica) => format!("{keys} of {region} has a replica that is on its way."),
-            (Cause::NoReplica, _) => format!("{keys} of {region} {problem}."),
-            (Cause::KeyState | Cause::MissingMaterial, _) => {
-                format!("{keys} works in {region}, but {problem}. {reason} {fix}")
+        // Some fixes name flags of `keyrum failover check`.
+        let (text, fix) = match (finding.cause, &finding.kind) {
+            (Cause::NoReplica, Kind::SingleRegionKey) => (format!("{key} is a single-Region key of {region}."), None),
+            (Cause::NoReplica, Kind::ManagedKey) => (format!("{key} is an AWS managed key of {region}."), None),
+            (Cause::NoReplica, Kind::PendingReplica) => {
+                (format!("{key} of {region} has a replica that is on its way."), None)
             }
-            (Cause::AliasMissing, _) | (_, Kind::StandbyRole) => format!("{problem}. {reason}"),
-            _ => format!("{problem}. {reason} {fix}"),
+            (Cause::NoReplica, _) => (format!("{key} of {region} {problem}."), None),
+            // A key is disabled or pending deletion only because of a write, which the fix would undo.
+            (Cause::KeyState, _) => (format!("{key} works in {region}, but {problem}. {reason}"), None),
+            (Cause::MissingMaterial, _) => (format!("{key} works in {region}, but {problem}. {reason}"), Some(fix)),
+            (Cause::AliasMissing, _) | (_, Kind::StandbyRole) => (format!("{problem}. {reason}"), None),
+            _ => (format!("{problem}. {reason}"), Some(fix)),
         };
-        Self { text, source: finding.place.clone().map(|place| (finding.cause, place)) }
+        Self { text, fix: fix.cloned() }
     }
-}
-
-/// Returns the certain findings of the check for the loss of a Region, for those of its keys that have one of `names`.
-pub fn explain_outage(cluster: &Cluster, lost: &Region, names: &BTreeSet<&str>) -> Vec<Explanation> {
-    let Some(state) = cluster.states.iter().find(|state| state.region() == lost) else {
-        return Vec::new();
-    };
-    let accounts = BTreeSet::from_iter(state.all_keys().map(|key| key.account));
-    let named = accounts.iter().flat_map(|account| names.iter().filter_map(|name| find_key(state, *account, name)));
-    let keys = BTreeSet::from_iter(named.map(|key| key.id.to_string()));
-    if keys.is_empty() {
-        return Vec::new();
-    }
-
-    // No test fails for a CreateGrant that it has not called.
-    let operations = vec!["*".to_owned()];
-    let request =
-        Request { lose: Some(lost.clone()), keys: keys.into_iter().collect(), operations, ..Request::default() };
-    let outages = crate::check(cluster, &request).map_or_default(|report| report.outages);
-    let mut explanations = Vec::new();
-    for outage in &outages {
-        for finding in outage.findings.iter().filter(|finding| finding.status == Status::Broken) {
-            let affected = outage.keys.iter().filter(|key| finding.keys.contains(&key.arn));
-            let mut explanation = Explanation::of_finding(finding, &list(affected.map(|key| &key.name)), lost);
-            explanation.text = format!("Failover check for {lost}: {}", explanation.text);
-            explanations.push(explanation);
-        }
-    }
-    explanations
 }
 
 /// Returns what a call's Region lacks, compared with the first other Region that would serve the call.
-pub fn compare_members(cluster: &Cluster, call: &FailedCall<'_>) -> Vec<Explanation> {
+pub fn compare_members(cluster: &Cluster, call: &FailedCall<'_>) -> Vec<Difference> {
     let interner = Interner::default();
     let sites = Vec::from_iter(
         cluster.states.iter().map(|state| Site::new(state, cluster.now, &cluster.client_context, &interner)),
@@ -128,9 +80,6 @@ pub fn compare_members(cluster: &Cluster, call: &FailedCall<'_>) -> Vec<Explanat
     let Some(local) = sites.iter().find(|site| site.region() == call.region) else {
         return Vec::new();
     };
-    if let Some(text) = wrong_role(local.state, call) {
-        return vec![text.into()];
-    }
 
     for site in sites.iter().filter(|site| site.region() != call.region) {
         let Some(key) = call.key_in(site.state) else { continue };
@@ -145,7 +94,7 @@ pub fn compare_members(cluster: &Cluster, call: &FailedCall<'_>) -> Vec<Explanat
         }
         let findings = findings.finish(&interner);
         if !findings.is_empty() {
-            let explain = |finding| Explanation::of_finding(finding, &model.name(), site.region());
+            let explain = |finding| Difference::of_finding(finding, &model.name(), site.region());
             return findings.iter().map(explain).collect();
         }
     }
@@ -173,17 +122,6 @@ fn find_key<'s>(state: &'s State, account: AccountId, name: &str) -> Option<&'s 
         None => KeyRef { account, id: name.rsplit('/').next()?.parse().ok()? },
     };
     state.key(key).map(|key| &**key)
-}
-
-/// Describes a call that only the primary key accepts, if it went to a replica.
-fn wrong_role(state: &State, call: &FailedCall<'_>) -> Option<String> {
-    let needs_primary = PRIMARY_ONLY.iter().any(|operation| operation.name() == call.operation);
-    let key = call.key_in(state)?;
-    if !needs_primary || call.decision.denial.is_some() || key.multi_region != Some(MultiRegionRole::Replica) {
-        return None;
-    }
-    let primary = &state.family(key.reference())?.primary;
-    Some(format!("the key there is a replica, and only the primary key accepts this. That is in {primary}."))
 }
 
 /// Returns the differences from `model` that cause the call's error in its own Region, `local`.

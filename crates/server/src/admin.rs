@@ -28,6 +28,7 @@
 //! | `POST /identities` `{"do": WHAT, ...}` | Changes identities; see [`identities`] |
 //! | `GET /identities/applied` | Returns how many identities the latest `apply` has processed |
 //! | `POST /explain` `{"principal": NAME, "operation": NAME, ...}` | Explains why a request would be allowed or denied; see [`explain`] |
+//! | `POST /rerun` | Dry-runs a failed request on earlier states and with variations; test clusters only; see [`explain::rerun`] |
 //! | `GET /domain-key` | Returns the versions of the domain key, and what each version is waiting for |
 //! | `POST /domain-key` `{"do": WHAT, ...}` | Manages the domain key; see [`domain_key`] |
 //! | `GET /faults` | Returns the active faults and their effects so far; test clusters only |
@@ -242,6 +243,7 @@ impl Admin {
             }
             (&Method::POST, "/identities") => identities::change(&self.service, parse_body(body)?).await,
             (&Method::POST, "/explain") => self.explain(body).await,
+            (&Method::POST, "/rerun") => self.rerun(body).await,
             (&Method::GET, "/domain-key") => domain_key::status(&self.service).await,
             (&Method::POST, "/domain-key") => domain_key::change(&self.service, parse_body(body)?).await,
             (&Method::POST, "/members/add") => {
@@ -385,6 +387,11 @@ impl Admin {
         let explanation = explain::explain_question(&self.service, parse_body(body)?).await;
         let explanation = explanation.map_err(|(status, message)| AdminError(status, message))?;
         Ok(json!(explanation))
+    }
+
+    async fn rerun(&self, body: &[u8]) -> Result<Value, AdminError> {
+        let report = explain::rerun::run(&self.service, parse_body(body)?).await;
+        Ok(json!(report.map_err(|(status, message)| AdminError(status, message))?))
     }
 
     async fn take_snapshot(&self) -> Result<Value, AdminError> {

@@ -30,6 +30,11 @@ pub trait Backend: Send + Sync + 'static {
         (0, 0)
     }
 
+    /// Returns the log index of the node's own state.
+    fn state_index(&self) -> keyrum_types::LogIndex {
+        0
+    }
+
     /// Returns whether CreateKey accepts LocalStack's special tags, with which the caller chooses the key's id and
     /// material.
     fn has_custom_tags(&self) -> bool {

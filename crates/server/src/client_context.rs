@@ -203,6 +203,18 @@ pub(crate) fn describe_given(keys: &[String], caller: &Caller) -> Option<String>
     Some(format!("This depends on the client, whose request has {}.", Vec::from_iter(values).join("; ")))
 }
 
+/// Undoes [`apply`] for a caller of a test cluster, whose own address is taken to be the loopback address.
+pub(crate) fn remove(context: &[ClientCondition], caller: &mut Caller, region: &Region) {
+    for key in values_in(context, region).keys() {
+        match settable_key(key) {
+            Some(SOURCE_IP) => caller.details.source_ip = Some(std::net::Ipv4Addr::LOCALHOST.into()),
+            Some(SECURE_TRANSPORT) => caller.details.secure = true,
+            _ => {}
+        }
+        caller.conditions.remove(key);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

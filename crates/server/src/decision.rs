@@ -1,8 +1,8 @@
 //! What a node decided about one KMS call. The call log, the console and the lab's checkers all show or use this record,
 //! and none of them works it out from the request.
 //!
-//! A record has only names: of the caller, keys, policies and statements, and the values of unmet conditions. `header`
-//! describes how it travels, and who may have it.
+//! A record has no secrets, only names: of the caller, keys, policies and statements, and the values of conditions.
+//! `header` describes how it travels, and who may have it.
 
 mod header;
 
@@ -10,10 +10,11 @@ use keyrum_authz::VIA_SERVICE;
 use keyrum_consensus::ReadMode;
 use keyrum_service::{CallTrace, UsedView};
 use keyrum_state::{Caller, KeyRef};
-use keyrum_types::{KeyState, Region, escape_for_terminal, key_arn};
+use keyrum_types::{KeyState, LogIndex, Region, escape_for_terminal, key_arn};
 use serde::{Deserialize, Serialize};
 
 use crate::ApiRequest;
+use crate::explain::rerun::SavedCaller;
 use crate::protocol::json::{self, Value};
 use crate::protocol::model::OperationModel;
 use crate::service_call::SOURCE_ARN;
@@ -61,6 +62,18 @@ pub struct CallDecision {
     pub denial: Option<Denial>,
     /// The record as lines of text, so that every tool words it alike. Only the call log fills it.
     pub summary: Vec<String>,
+    /// What a rerun of a failed call needs. The call log never lists it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Box<FailureContext>>,
+}
+
+/// The circumstances of a failed call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureContext {
+    /// The call's log entry, or else the newest entry that its node had applied.
+    pub index: LogIndex,
+    /// The caller as the node authenticated it.
+    pub caller: SavedCaller,
 }
 
 /// A multi-Region key in a state that ends by itself.
@@ -162,6 +175,7 @@ impl CallFacts {
             material_version: self.material_version,
             denial,
             summary: Vec::new(),
+            failure: None,
         }
     }
 }

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::decision::{CallFacts, truncate};
+use crate::http::RequestUid;
 pub use recorder::FeedRecorder;
 
 /// The maximum number of successful requests to keep.
@@ -93,6 +94,7 @@ struct Entries {
 struct FeedEntry {
     /// The sequence number, starting at 1.
     number: u64,
+    request_id: RequestUid,
     at: UnixMillis,
     duration: Duration,
     operation: &'static str,
@@ -306,6 +308,7 @@ impl FeedEntry {
     fn to_call(&self) -> RecentCall {
         let details = json!({
             "took_us": u64::try_from(self.duration.as_micros()).unwrap_or(u64::MAX),
+            "request_id": self.request_id.to_string(),
             "operation": self.operation,
             "region": self.region.as_ref().map(Region::as_str),
             "principal": self.principal,

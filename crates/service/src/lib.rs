@@ -100,6 +100,7 @@ pub use request::authenticator::Authenticator;
 pub use request::call_trace::{CallTrace, UsedView, note_error};
 pub use request::dry_run::{HypotheticalCallers, with_evidence};
 pub use request::pagination::{Page, PageRequest};
+pub use request::past_states::PastState;
 pub use request::quota::RequestQuotas;
 pub use request::resolve::named_key;
 pub use request::retry::Retry;
@@ -176,6 +177,8 @@ pub struct RequestContext {
     /// Whether the request is only evaluated, not executed. A dry run changes nothing, contacts nothing outside the
     /// Region, and returns [`ServiceError::DryRun`] at the point where it would do either.
     pub dry_run: bool,
+    /// The state that a dry run sees in place of the Region's own, whatever the read mode is.
+    pub pinned_view: Option<Arc<State>>,
 }
 
 /// One node's [`Operations`] and its Raft group. This is a cheap handle: all clones share the same data.

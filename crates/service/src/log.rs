@@ -81,6 +81,10 @@ impl LogClient {
     /// An eventual read, and thus one under the `lag` fault, does not check the caller. Its view is no newer than the
     /// caller, and `IdentityManager::check_caller` has checked that the credentials are visible.
     async fn read_with_mode(&self, ctx: &RequestContext, mode: ReadMode) -> Result<Arc<State>, ServiceError> {
+        if let Some(view) = &ctx.pinned_view {
+            let is_valid = view.credentials_are_valid(&ctx.caller);
+            return if is_valid { Ok(view.clone()) } else { Err(Refusal::CredentialsInvalid.into()) };
+        }
         if let Some(state) = self.faults.lagging_state(mode) {
             ctx.trace.record_view(&state);
             return Ok(state);

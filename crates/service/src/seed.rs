@@ -403,6 +403,7 @@ impl Service {
             request_id: [0; 16],
             trace: AuditTrace::default(),
             dry_run: false,
+            pinned_view: None,
         }
     }
 }

@@ -46,3 +46,20 @@ async fn a_call_is_one_line_with_its_region_and_alias() {
     page.expect_text_in(".explained", "linearizable").await;
     page.assert_no_errors();
 }
+
+/// Catches a failed call whose details lack the write that made it fail.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_call_shows_its_reruns() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/#/calls") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let id = client.create_key(json!({})).await;
+    client.call("DisableKey", json!({ "KeyId": id })).await;
+    client.try_call("Encrypt", json!({ "KeyId": id, "Plaintext": "eA==" })).await.unwrap_err();
+
+    page.press("Details of Encrypt").await;
+    page.expect_text_in(".reruns", "It would have succeeded before call 2, DisableKey.").await;
+    page.assert_no_errors();
+}

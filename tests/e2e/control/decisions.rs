@@ -148,9 +148,19 @@ async fn callers_of_a_guarded_cluster_get_no_record() {
             let response = request.send(url).await.unwrap();
             assert_eq!(response.status, 200, "{}", response.text());
             assert_eq!(response.header("x-keyrum-decision"), None, "{credentials}");
+
+            // Neither a failed call nor a request for its names returns the caller that a rerun needs.
+            let request = RawRequest::kms("DescribeKey", r#"{"KeyId":"alias/missing"}"#);
+            let request = request.signed_with(&ada, (url, FIRST_REGION, "kms"));
+            let failed = request.send(url).await.unwrap();
+            assert_eq!((failed.status.as_u16(), failed.header("x-keyrum-decision")), (400, None));
+            let names = request.header("x-keyrum-asks-names", "1").send(url).await.unwrap();
+            assert!(names.json()["caller"].is_null(), "{}", names.text());
         }
         let log = RawRequest::keyrum_route("GET", "calls").send(cluster.endpoint()).await;
         assert_eq!(log.unwrap().status, 403);
+        let diagnosis = RawRequest::keyrum_route("POST", "diagnosis").send(cluster.endpoint()).await;
+        assert_eq!(diagnosis.unwrap().status, 403);
         // The owner of a test cluster's data directory does see it.
         if test_clock {
             let printed = cluster.run_keyrum("test", &["calls"]).await.stdout;

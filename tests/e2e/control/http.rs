@@ -74,7 +74,7 @@ async fn every_documented_operation_responds_as_documented() {
         ("POST", "faults", r#"{"fault":"hold"}"#),
         ("POST", "step", ""),
         ("GET", "faults", ""),
-        ("POST", "diagnosis", r#"{"faults":[1]}"#),
+        ("POST", "diagnosis", r#"{"faults":[1],"request_ids":["a"]}"#),
         ("POST", "review", r#"{"ended_only":true}"#),
         ("DELETE", "faults/{number}", ""),
         ("DELETE", "faults", ""),

@@ -13,5 +13,6 @@ mod http;
 mod overload;
 mod project;
 mod reports;
+mod reruns;
 #[cfg(target_os = "linux")]
 mod supervisor;

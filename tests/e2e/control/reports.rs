@@ -117,7 +117,7 @@ async fn a_lag_needs_a_write_and_a_share_needs_a_match() {
     cluster.run("fault lag").await;
     cluster.call_until_ok("DisableKey", &json!({ "KeyId": key })).await;
     assert_eq!(cluster.call("DescribeKey", &missing).await.status, 400);
-    assert_lines(&diagnosis(&cluster).await, &["old state of a lag"]);
+    assert_lines(&diagnosis(&cluster).await, &[]);
 
     cluster.run("fault answer ThrottlingException ListKeys --share 0.0001").await;
     cluster.call_until_ok("ListKeys", &json!({})).await;
@@ -157,18 +157,17 @@ async fn a_failed_call_is_compared_with_the_other_members() {
         ("Encrypt", json!({ "KeyId": "alias/orders", "Plaintext": "YQ==" }), "alias/orders"),
         ("Decrypt", json!({ "CiphertextBlob": ciphertext }), "works in us-east-1"),
         ("Decrypt", json!({ "CiphertextBlob": encrypted["CiphertextBlob"] }), "no replica"),
-        ("EnableKeyRotation", json!({ "KeyId": id }), "only the primary key accepts this"),
+        ("EnableKeyRotation", json!({ "KeyId": id }), "which has the primary key"),
     ] {
         assert_eq!(cluster.call_in(STANDBY, operation, &body).await.status, 400);
         let causes = diagnosis(&cluster).await;
-        assert!(causes.first().is_some_and(|line| line.contains(cause)), "{operation} {body}: {causes:#?}");
+        assert!(causes.iter().any(|line| line.contains(cause)), "{operation} {body}: {causes:#?}");
     }
 }
 
-/// Catches an outage's diagnosis without the failover check's findings, with those of an unused key, or without the
-/// client that still waits.
+/// Catches an outage's diagnosis without the client that still waits, or without the missing failover.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outage_adds_the_findings_for_the_used_keys() {
+async fn an_outage_names_the_waiting_client() {
     let cluster = ControlledCluster::start(RunMode::DevWithFirstUse).await;
     let id = cluster.call_until_ok("CreateKey", &json!({})).await["KeyMetadata"]["KeyId"].clone();
     cluster.run("fault outage us-east-1 --mode hanging").await;
@@ -183,6 +182,8 @@ async fn an_outage_adds_the_findings_for_the_used_keys() {
         causes = diagnosed => causes,
     };
 
-    let finding = format!("{} is a single-Region key", id.as_str().unwrap());
-    assert_lines(&causes, &["never gave up waiting", "no KMS request reached another Region", &finding]);
+    assert_lines(
+        &causes,
+        &["got no response.", "caused this", "never gave up waiting", "no KMS request reached another Region"],
+    );
 }

@@ -1,11 +1,9 @@
-//! Explains a test that has failed during an outage.
+//! Finds the outage during which a test has failed, and whether its client failed over.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
-use keyrum_endpoint::api_faults::{CallList, LoggedCall};
-use keyrum_failover::{Cluster, Explanation, explain_outage};
-use keyrum_types::{GrantOperation, Region};
+use keyrum_endpoint::api_faults::CallList;
+use keyrum_types::Region;
 
 use crate::faults::ledger::LedgerEntry;
 
@@ -36,24 +34,19 @@ impl Outage {
         })
     }
 
-    pub(super) fn explain(&self, log: &CallList, regions: Option<&Cluster>) -> Vec<Explanation> {
-        let mut explanations = Vec::new();
-        if self.has_no_failover(log) {
-            let region = &self.region;
-            let requests = match self.failed_requests {
-                1 => "1 request".to_owned(),
-                count => format!("{count} requests"),
-            };
-            let text = format!("The outage of {region} failed {requests}, and no KMS request reached another Region.");
-            explanations.push(text.into());
-            // The application may have got no further than STS.
-            explanations.extend(log.other_failures.iter().cloned().map(Explanation::from));
+    /// Returns the lines about a client that has not failed over.
+    pub(super) fn facts(&self, log: &CallList) -> Vec<String> {
+        if !self.has_no_failover(log) {
+            return Vec::new();
         }
-
-        if let Some(regions) = regions {
-            explanations.extend(explain_outage(regions, &self.region, &self.used_keys(&log.calls)));
-        }
-        explanations
+        let requests = match self.failed_requests {
+            1 => "1 request".to_owned(),
+            count => format!("{count} requests"),
+        };
+        let text =
+            format!("The outage of {} failed {requests}, and no KMS request reached another Region.", self.region);
+        // The application may have got no further than STS.
+        [text].into_iter().chain(log.other_failures.iter().cloned()).collect()
     }
 
     /// Returns whether the outage has failed requests, and no call went elsewhere during it.
@@ -61,18 +54,5 @@ impl Outage {
         let is_complete = self.calls.start > log.dropped;
         let mut during = log.calls.iter().filter(|call| self.calls.contains(&call.number));
         is_complete && self.failed_requests > 0 && during.all(|call| call.region.as_ref() == Some(&self.region))
-    }
-
-    /// Returns the names of the keys that the test has used, or has named during the outage.
-    fn used_keys<'c>(&self, calls: &'c [LoggedCall]) -> BTreeSet<&'c str> {
-        let mut names = BTreeSet::new();
-        for call in calls {
-            let is_use = call.operation == "ReEncrypt" || GrantOperation::from_name(&call.operation).is_some();
-            if is_use || self.calls.contains(&call.number) {
-                let resolved = call.decision.iter().flat_map(|it| it.key_arn.iter().chain(&it.destination_key_arn));
-                names.extend(resolved.chain(&call.key).map(String::as_str));
-            }
-        }
-        names
     }
 }

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_consensus::NodeStatus;
-use keyrum_endpoint::api_faults::{ActiveApiFault, ApiFaultInjection, ApiFaults, CallFilter, CallList};
+use keyrum_endpoint::api_faults::{ActiveApiFault, ApiFaultInjection, ApiFaults, CallFilter, CallList, RerunInputs};
 use keyrum_node::data::{CancelFlag, FileId};
 use keyrum_peers::NodeName;
 use keyrum_runtime::BoxFuture;
@@ -108,8 +108,8 @@ pub enum Request {
 impl Request {
     /// Returns whether the supervisor replies at once, without changing the cluster.
     pub(crate) fn is_query(&self) -> bool {
-        use ApiFaultRequest::{Calls, List};
-        matches!(self, Self::Processes | Self::ApiFaults { request: List | Calls(_) })
+        use ApiFaultRequest::{Calls, List, RerunInputs};
+        matches!(self, Self::Processes | Self::ApiFaults { request: List | Calls(_) | RerunInputs })
     }
 
     /// Returns the name of the command for which the supervisor takes the
@@ -188,6 +188,8 @@ pub enum ApiFaultRequest {
     List,
     /// List the calls that the endpoint has received.
     Calls(CallFilter),
+    /// Return what reruns of the recent failed calls need.
+    RerunInputs,
     /// Reserve all fault numbers up to and including this one, so that they are not reused.
     Reserve(u64),
 }
@@ -201,11 +203,12 @@ impl ApiFaultRequest {
                  `test_clock = true` in the topology file"
                     .to_owned(),
             ),
-            (Self::Calls(_), None) => Reply::Failed(
+            (Self::Calls(_) | Self::RerunInputs, None) => Reply::Failed(
                 "only test clusters record their calls; use `keyrum dev`, or set `test_clock = true` in the topology file"
                     .to_owned(),
             ),
             (Self::Calls(filter), Some(faults)) => Reply::Calls(faults.log.list(&filter)),
+            (Self::RerunInputs, Some(faults)) => Reply::RerunInputs(faults.log.rerun_inputs()),
             (Self::Reserve(number), Some(faults)) => Reply::Reserved(faults.reserve(number)),
             (_, None) => Reply::ApiFaults(Vec::new()),
             (Self::Inject(injection), Some(faults)) => match faults.inject(injection) {
@@ -247,6 +250,8 @@ pub enum Reply {
     ApiFaults(Vec<ActiveApiFault>),
     /// The endpoint's calls.
     Calls(CallList),
+    /// What reruns of the endpoint's recent failed calls need.
+    RerunInputs(RerunInputs),
     /// The result of a [`LedgerRequest`].
     Ledger {
         /// The faults, oldest first.
@@ -282,6 +287,7 @@ impl Reply {
             | Self::PowerLost { .. }
             | Self::ApiFaults(_)
             | Self::Calls(_)
+            | Self::RerunInputs(_)
             | Self::Ledger { .. }
             | Self::Reserved(_) => Ok("done".to_owned()),
         }

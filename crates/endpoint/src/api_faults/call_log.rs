@@ -2,10 +2,11 @@
 //! that tests can count them.
 //!
 //! This log is separate from the console's request feed for two reasons. It includes the calls that a fault kept from
-//! reaching a node, and it never omits a call silently. Beyond 16 MiB it drops the oldest calls, but counts them by
+//! reaching a node, and it never omits a call silently. Beyond 18 MiB it drops the oldest calls, but counts them by
 //! operation and Region so that a query can report an incomplete result.
 //!
-//! The log stores only request members that an audit record also contains, error messages, and what the node decided.
+//! The log lists only request members that an audit record also contains, error messages, and what the node decided.
+//! It keeps more of a few calls, for [reruns](super::rerun_inputs).
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,7 +18,8 @@ use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_runtime::lock;
 use keyrum_server::decision::{CallDecision, DECISION_HEADER, truncate};
-use keyrum_server::http::{Breakage, json_body_of};
+use keyrum_server::explain::rerun::{SavedCaller, members_to_keep};
+use keyrum_server::http::{Breakage, REQUEST_ID, RequestUid, json_body_of};
 use keyrum_server::protocol::json;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::{ApiAction, ApiRequest, ApiService};
@@ -26,9 +28,10 @@ use serde::{Deserialize, Serialize};
 
 use super::misaddressed;
 use super::other_failures::{OtherFailure, OtherFailures};
+use super::rerun_inputs::{FailedRequest, FailedRequests, OutputParameters, ProducingCall, RerunInputs};
 
 /// The memory limit for all logged calls, in bytes. About 70,000 typical calls fit.
-const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = 18 << 20;
 
 /// The memory limit for the nodes' decisions, in bytes. An allowed call needs about 150, and a denied one 1,000.
 const DECISION_BYTES_MAX: usize = 64 << 20;
@@ -50,6 +53,9 @@ const KEY_MEMBERS: [&str; 5] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasNam
 pub struct LoggedCall {
     /// Its position since the last reset, from 1.
     pub number: u64,
+    /// The request ID that the response has. A fault that withholds the response leaves only the endpoint's own ID.
+    #[serde(default)]
+    pub request_id: Box<str>,
     /// The operation's name, such as `Decrypt`.
     pub operation: Cow<'static, str>,
     /// The request's Region. `None` if the cluster does not have that Region.
@@ -78,6 +84,9 @@ pub struct LoggedCall {
     /// What the node decided. `None` if no node has authenticated the call and responded.
     #[serde(default)]
     pub decision: Option<Box<CallDecision>>,
+    /// What reruns of a recent failed call have shown, if the query has asked for that.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub explanation: Box<[String]>,
 }
 
 impl LoggedCall {
@@ -95,6 +104,9 @@ pub struct CallFilter {
     pub operation: Option<String>,
     /// If set, only calls to this Region match.
     pub region: Option<Region>,
+    /// Whether to explain the recent failed calls. The control plane does that, and not the log.
+    #[serde(skip)]
+    pub explain: bool,
 }
 
 /// The calls that match a filter.
@@ -134,6 +146,7 @@ struct LogState {
     /// The number of dropped calls, by operation and Region.
     dropped: BTreeMap<(Cow<'static, str>, Option<Region>), u64>,
     other_failures: OtherFailures,
+    failed_requests: FailedRequests,
     /// The Regions that have received a request for STS.
     sts_regions: BTreeSet<Region>,
     /// The lines about misaddressed clients that nobody has taken yet.
@@ -143,6 +156,10 @@ struct LogState {
 #[derive(Clone)]
 struct RetainedCall {
     call: LoggedCall,
+    /// The request's ID at this endpoint, and at the node if that is another process. Only a listing formats it.
+    request_id: RequestUid,
+    node_request_id: Option<[u8; 36]>,
+    parameters: Option<Box<OutputParameters>>,
     /// The size of `call`.
     bytes: usize,
     /// The decision as the node sent it, or nothing. Most calls are never listed, so it is decoded only then.
@@ -152,10 +169,13 @@ struct RetainedCall {
 }
 
 impl RetainedCall {
-    /// Stores a copy of a response's decision. The header itself shares its buffer with the response's plaintext.
+    /// Copies a node's decision and request ID. The headers share their buffer with the response's plaintext.
     fn set_decision(&mut self, response: &Response<Full<Bytes>>) {
         if let Some(decision) = response.headers().get(&DECISION_HEADER) {
             self.decision = decision.as_bytes().into();
+        }
+        if let Some(id) = response.headers().get(REQUEST_ID) {
+            self.node_request_id = id.as_bytes().try_into().ok();
         }
     }
 
@@ -178,7 +198,11 @@ impl RetainedCall {
 
     fn decode(mut self) -> LoggedCall {
         self.end_silence();
-        if let Some(decision) = CallDecision::decode(&self.decision) {
+        let request_id = self.node_request_id.unwrap_or_else(|| self.request_id.text());
+        self.call.request_id = String::from_utf8_lossy(&request_id).into();
+
+        if let Some(mut decision) = CallDecision::decode(&self.decision) {
+            decision.failure = None;
             self.call.undeclared_role.clone_from(&decision.undeclared_role);
             self.call.decision = Some(Box::new(decision.with_summary()));
         }
@@ -211,14 +235,15 @@ impl CallLog {
             ["EncryptionContext", "SourceEncryptionContext"].iter().find_map(|member| json::find(&members, member));
 
         // `push` assigns the number.
-        Some(self.push(LoggedCall {
+        let call = LoggedCall {
             operation: action.name().into(),
             region: region.cloned(),
             key: key.and_then(within_limit),
             encryption_context: context.and_then(string_map),
             access_key: claim.and_then(|claim| within_limit(claim.access_key())),
             ..LoggedCall::default()
-        }))
+        };
+        Some(self.push(call, request.http.id, OutputParameters::of(action, &members)))
     }
 
     /// Returns a request's action, if the log has the calls of its service.
@@ -239,16 +264,26 @@ impl CallLog {
     }
 
     /// Numbers and appends a call, drops the oldest calls beyond the limits, and returns the call's ticket.
-    fn push(&self, mut call: LoggedCall) -> u64 {
+    fn push(&self, mut call: LoggedCall, request_id: RequestUid, parameters: Option<Box<OutputParameters>>) -> u64 {
         let context = call.encryption_context.iter().flatten();
         let texts = context.flat_map(|(name, value)| [name, value]);
         let texts = texts.chain(&call.key).chain(&call.access_key);
         let bytes = size_of::<LoggedCall>() + texts.map(|text| size_of::<String>() + text.len()).sum::<usize>();
+        let bytes = bytes + parameters.as_ref().map_or(0, |parameters| parameters.size());
+
         let mut log = lock(&self.0);
         log.total += 1;
         call.number = log.total - log.before_reset;
         log.bytes += bytes;
-        log.retained.push_back(RetainedCall { call, bytes, decision: Box::default(), has_hung_up: None });
+        log.retained.push_back(RetainedCall {
+            call,
+            request_id,
+            node_request_id: None,
+            parameters,
+            bytes,
+            decision: Box::default(),
+            has_hung_up: None,
+        });
         while (log.bytes > BYTES_MAX || log.decision_bytes > DECISION_BYTES_MAX)
             && let Some(oldest) = log.retained.pop_front()
         {
@@ -269,6 +304,9 @@ impl CallLog {
             None => keyrum_server::metrics::error_of(response),
         };
         let message = if is_sent { message_of(response) } else { None };
+        if error.is_some() {
+            self.keep_request(ticket, request, None);
+        }
 
         self.edit(ticket, |retained| {
             retained.set_decision(response);
@@ -286,6 +324,41 @@ impl CallLog {
             retained.call.fault = Some(fault);
             retained.set_claimed_role(request);
         });
+    }
+
+    /// Logs the caller of a call that a fault fails before any node executes it.
+    pub(super) fn set_caller(&self, ticket: u64, request: &ApiRequest<'_>, caller: SavedCaller) {
+        self.keep_request(ticket, request, Some(caller));
+    }
+
+    /// Keeps the request of a failed call for reruns.
+    fn keep_request(&self, ticket: u64, request: &ApiRequest<'_>, caller: Option<SavedCaller>) {
+        let Some(members) = members_to_keep(request) else { return };
+        let mut log = lock(&self.0);
+        if ticket > log.before_reset {
+            let number = ticket - log.before_reset;
+            log.failed_requests.add(FailedRequest { number, members, index: None, caller });
+        }
+    }
+
+    /// Returns what reruns of the recent failed calls need.
+    pub fn rerun_inputs(&self) -> RerunInputs {
+        let log = lock(&self.0);
+        let first_number = log.retained.front().map_or(0, |oldest| oldest.call.number);
+        let mut failed = log.failed_requests.to_vec();
+        for request in &mut failed {
+            let position = request.number.checked_sub(first_number).and_then(|position| position.try_into().ok());
+            let decision = position.and_then(|position| CallDecision::decode(&log.retained.get(position)?.decision));
+            if let Some(failure) = decision.and_then(|decision| decision.failure) {
+                request.index = Some(failure.index);
+                request.caller = Some(failure.caller);
+            }
+        }
+
+        let producing = log.retained.iter().filter_map(|retained| {
+            Some(ProducingCall { number: retained.call.number, members: retained.parameters.as_ref()?.members() })
+        });
+        RerunInputs { failed, producing: producing.collect() }
     }
 
     /// Logs that the call's client begins to wait for a response that a fault withholds.
@@ -395,14 +468,14 @@ fn message_of(response: &Response<Full<Bytes>>) -> Option<String> {
     Some(message)
 }
 
-fn as_text<'v>(value: &'v Value<'_>) -> Option<&'v str> {
+pub(super) fn as_text<'v>(value: &'v Value<'_>) -> Option<&'v str> {
     match value {
         Value::Text(text) => Some(text),
         _ => None,
     }
 }
 
-fn string_map(value: &Value<'_>) -> Option<BTreeMap<String, String>> {
+pub(super) fn string_map(value: &Value<'_>) -> Option<BTreeMap<String, String>> {
     let Value::Object(members) = value else {
         return None;
     };
@@ -419,26 +492,26 @@ mod tests {
     #[test]
     fn dropped_calls_are_counted() {
         let log = CallLog::default();
-        let call = |operation: &'static str| LoggedCall {
-            operation: operation.into(),
-            key: Some("k".repeat(1 << 20)),
-            ..LoggedCall::default()
+        let push = |operation: &'static str| {
+            let call =
+                LoggedCall { operation: operation.into(), key: Some("k".repeat(1 << 20)), ..LoggedCall::default() };
+            log.push(call, RequestUid::default(), None)
         };
         let retained_and_dropped = |operation: &str| {
             let operation = Some(operation.to_owned());
-            let list = log.list(&CallFilter { operation, region: None });
+            let list = log.list(&CallFilter { operation, ..CallFilter::default() });
             (list.calls.len(), list.dropped)
         };
-        // Each call is slightly larger than 1 MiB, so 15 of these 21 calls fit.
+        // Each call is slightly larger than 1 MiB, so 17 of these 21 calls fit.
         for _ in 0..20 {
-            log.push(call("Encrypt"));
+            push("Encrypt");
         }
-        let ticket = log.push(call("Decrypt"));
-        assert_eq!(retained_and_dropped("Encrypt"), (14, 6));
+        let ticket = push("Decrypt");
+        assert_eq!(retained_and_dropped("Encrypt"), (16, 4));
         assert_eq!(retained_and_dropped("Decrypt"), (1, 0));
         // After a reset, the old ticket does not refer to the new call.
         log.clear();
-        log.push(call("Sign"));
+        push("Sign");
         log.edit(ticket, |retained| retained.call.status = Some(200));
         let after = log.list(&CallFilter::default());
         assert_eq!((after.calls[0].number, after.calls[0].status, after.dropped), (1, None, 0));

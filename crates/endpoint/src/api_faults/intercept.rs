@@ -1,18 +1,20 @@
 //! Wraps each call at a test cluster's endpoint, to apply the active API faults. Calls to KMS and the tagging
 //! API are logged too.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, poll_immediate};
 use hyper::header::{HeaderName, HeaderValue};
 use keyrum_server::decision::DECISION_HEADER;
-use keyrum_server::http::Breakage;
+use keyrum_server::http::{Breakage, REQUEST_ID};
 use keyrum_server::metrics::RequestTimer;
 use keyrum_server::tagging::{self, Change};
 use keyrum_server::{ApiAction, ApiError, ApiRequest, FeedRecorder};
 use keyrum_types::Region;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{ApiFaults, CallLog, FAULT_HEADER, InjectedError, KeyAndCallerNames, NO_RESPONSE, OtherFailure};
 use crate::executor::{Executor, HttpResponse, Monitors};
@@ -21,6 +23,9 @@ use crate::tag_writes::{KeyWrite, Outcome, Step, change_of, result_of};
 // Values for the `executed` argument of `ApiFaults::apply`.
 const BEFORE_EXECUTION: bool = false;
 const AFTER_EXECUTION: bool = true;
+
+/// How long an injected error waits for a node to name its caller. Without the caller, the call is not rerun.
+const CALLER_WAIT: Duration = Duration::from_millis(100);
 
 impl ApiFaults {
     /// Logs a call and executes it, unless a fault responds first.
@@ -166,7 +171,17 @@ impl FaultedCall<'_> {
             injected.respond(request, real_response)
         };
 
-        if let Some(injected) = apply(BEFORE_EXECUTION).await {
+        // A withheld response may never come, so the caller is logged as soon as a fault has failed the call.
+        let mut applying = pin!(apply(BEFORE_EXECUTION));
+        let at_once = poll_immediate(&mut applying).await;
+        if matches!(at_once, Some(Some(_))) || self.has_failed.load(Ordering::Relaxed) {
+            self.log_caller(executor, &names).await;
+        }
+        let injected = match at_once {
+            Some(injected) => injected,
+            None => applying.await,
+        };
+        if let Some(injected) = injected {
             metrics.record(&timer, Some(injected.error.code));
             return fail(injected, None);
         }
@@ -184,6 +199,22 @@ impl FaultedCall<'_> {
             return fail(injected, Some(response));
         }
         response
+    }
+
+    /// Logs the caller of a KMS call that no node will execute, so that it can be rerun in another Region.
+    async fn log_caller(&self, executor: &impl Executor, known: &KeyAndCallerNames) {
+        let (Some(ticket), ApiAction::Kms(_)) = (self.ticket, self.action) else {
+            return;
+        };
+        let caller = if known.callers.is_empty() {
+            let names = timeout(CALLER_WAIT, executor.names(self.request)).await;
+            names.ok().flatten().and_then(|names| names.caller)
+        } else {
+            known.caller.clone()
+        };
+        if let Some(caller) = caller {
+            self.faults.log.set_caller(ticket, self.request, *caller);
+        }
     }
 
     /// Logs that a fault has failed the call. A KMS call also goes to the feed, which otherwise lists nodes' responses.
@@ -225,8 +256,11 @@ impl InjectedError {
     /// Returns the injected response, in the protocol of `request`. `real_response` is set if the request was executed.
     pub fn respond(&self, request: &ApiRequest<'_>, real_response: Option<HttpResponse>) -> HttpResponse {
         let mut response = request.error_response(&self.error);
-        if let Some(decision) = real_response.as_ref().and_then(|real| real.headers().get(&DECISION_HEADER)) {
-            response.headers_mut().insert(&DECISION_HEADER, decision.clone());
+        // The node's request ID also identifies the call's log entry.
+        for name in [&DECISION_HEADER, &REQUEST_ID] {
+            if let Some(value) = real_response.as_ref().and_then(|real| real.headers().get(name)) {
+                response.headers_mut().insert(name, value.clone());
+            }
         }
         if let Some(real_response) = real_response.filter(|_| self.breakage == Some(Breakage::Truncate)) {
             *response.status_mut() = real_response.status();

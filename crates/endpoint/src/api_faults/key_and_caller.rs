@@ -1,6 +1,7 @@
 //! Resolves a request's keys and caller to all of their names, so that a fault can match by any of them.
 
 use keyrum_server::Backend;
+use keyrum_server::explain::rerun::SavedCaller;
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::{Model, OperationModel};
@@ -22,11 +23,14 @@ pub fn can_name_key(operation: &OperationModel) -> bool {
 pub(crate) struct KeyAndCallerNames {
     pub(crate) keys: Vec<String>,
     pub(crate) callers: Vec<String>,
+    /// The whole caller, with which the call log can rerun a call that a fault has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) caller: Option<Box<SavedCaller>>,
 }
 
 impl KeyAndCallerNames {
     pub(crate) fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("lists of strings always serialize to JSON")
+        serde_json::to_vec(self).expect("names always serialize to JSON")
     }
 
     /// Resolves the names of a validated request on a node.
@@ -40,13 +44,15 @@ impl KeyAndCallerNames {
             Some(Value::Blob(blob)) if text(&"KeyId").or(text(&"SourceKeyId")).is_none() => Some(&***blob),
             _ => None,
         };
-        Self { keys: node.key_names(context, &texts, ciphertext), ..Self::of_caller(&context.caller) }
+        let caller = SavedCaller::of(&context.caller).map(Box::new);
+        Self { keys: node.key_names(context, &texts, ciphertext), caller, ..Self::of_caller(&context.caller) }
     }
 
     /// Returns the names of a request that names no key.
     pub(crate) fn of_caller(caller: &Caller) -> Self {
         Self {
             keys: Vec::new(),
+            caller: None,
             callers: vec![caller.arn.clone(), caller.account.to_string(), caller.details.access_key.clone()],
         }
     }

@@ -17,6 +17,7 @@ mod misaddressed;
 mod missed_waits;
 mod operations;
 mod other_failures;
+mod rerun_inputs;
 #[cfg(test)]
 mod tests;
 
@@ -45,6 +46,7 @@ pub(crate) use key_and_caller::KeyAndCallerNames;
 pub use key_and_caller::can_name_key;
 pub use operations::ApiOperation;
 pub use other_failures::OtherFailure;
+pub use rerun_inputs::{FailedRequest, ProducingCall, RerunInputs};
 
 /// The response header that marks an injected response. Its value is the fault's number.
 pub const FAULT_HEADER: &str = "x-keyrum-fault";

@@ -123,7 +123,7 @@ fn a_role_filter_matches_its_sessions() {
         ("arn:aws:sts::111122223333:assumed-role/ops2/s", false),
         ("arn:aws:sts::444455556666:assumed-role/ops/s", false),
     ] {
-        let names = KeyAndCallerNames { keys: Vec::new(), callers: vec![caller.to_owned()] };
+        let names = KeyAndCallerNames { callers: vec![caller.to_owned()], ..KeyAndCallerNames::default() };
         assert_eq!(fault.matches_names(&names), matches, "{caller}");
     }
 }

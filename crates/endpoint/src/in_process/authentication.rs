@@ -187,6 +187,7 @@ impl LocalNodes {
             request_id: request.id.bytes(),
             trace: AuditTrace::default(),
             dry_run: false,
+            pinned_view: None,
         };
         Ok(Authenticated { context, role_from_url: selection.is_some(), repeat_until: None })
     }

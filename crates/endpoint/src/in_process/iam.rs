@@ -122,6 +122,7 @@ impl IamCopy for LocalNodes {
             request_id: Default::default(),
             trace: AuditTrace::default(),
             dry_run: false,
+            pinned_view: None,
         };
         chosen.node.iam(&context, request).await.map(drop)
     }

@@ -8,8 +8,9 @@ use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use keyrum_consensus::ReadMode;
 use keyrum_runtime::{Span, with_request_deadline};
-use keyrum_server::decision::{CallFacts, DECISION_HEADER, Detail};
+use keyrum_server::decision::{CallFacts, DECISION_HEADER, Detail, FailureContext};
 use keyrum_server::explain::DeniedCall;
+use keyrum_server::explain::rerun::SavedCaller;
 use keyrum_server::metrics::RequestTimer;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::OperationModel;
@@ -56,6 +57,14 @@ impl KmsCall<'_> {
         let mut facts = CallFacts::new(operation, request, &trace, resolve);
         facts.role_from_url = role_from_url;
 
+        let failure = match error {
+            Some(_) if self.detail == Some(Detail::Full) => SavedCaller::of(&context.caller).map(|caller| {
+                let index = trace.rejected_entry().unwrap_or_else(|| chosen.node.state_index());
+                Box::new(FailureContext { index, caller })
+            }),
+            _ => None,
+        };
+
         let denied = error.filter(|error| error.code == "AccessDeniedException");
         let mut explanation = denied.map(|error| {
             chosen.node.explain(DeniedCall {
@@ -75,7 +84,7 @@ impl KmsCall<'_> {
         }
 
         if self.detail.is_some() {
-            self.decision = Some(facts.encode(&chosen.region, &context.caller, denial));
+            self.decision = Some(facts.encode(&chosen.region, &context.caller, denial, failure));
         }
         if let Some(recorder) = &mut self.recorder {
             recorder.set_decision(request, context.caller, facts, explanation);

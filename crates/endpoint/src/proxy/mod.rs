@@ -232,8 +232,8 @@ impl Executor for RemoteNodes {
         let candidates = entry.candidates(fixed_order, is_write);
         let mut outgoing = OutgoingRequest::new(request.signed().http, claim);
         outgoing.only_resolves_names = true;
-        // A node heeds the step of a tagging change only in a logged call.
-        outgoing.is_logged = request.origin.is_some();
+        // Only in a logged call does a node heed the step of a tagging change, and return the whole caller.
+        outgoing.is_logged = request.kms_operation().is_some();
         let attempts = Attempts {
             outgoing: &outgoing,
             region: &entry.region,

@@ -27,7 +27,7 @@ pub(crate) async fn run(command: cli::Test) -> Result<ExitCode, Failure> {
             (describe_step(&step), json!(step))
         }
         cli::Test::Calls(cli::ListCalls { operation, region, cluster }) => {
-            let filter = CallFilter { operation, region };
+            let filter = CallFilter { operation, region, explain: true };
             let calls = controller(&cluster).await?.calls(filter).await?;
             if let Some(warning) = &calls.warning {
                 output::print_stderr(&format!("keyrum: warning: {warning}"));
@@ -133,7 +133,7 @@ fn table(list: &CallList) -> String {
         0 => String::new(),
         dropped => format!("{dropped} older calls no longer fit into memory\n"),
     };
-    let details = [&[][..]].into_iter().chain(list.calls.iter().map(details));
+    let details = [Vec::new()].into_iter().chain(list.calls.iter().map(details));
     for (row, details) in output::columns(&rows).lines().zip(details) {
         text += &format!("{row}\n");
         text.extend(details.iter().map(|line| format!("      {line}\n")));
@@ -141,13 +141,15 @@ fn table(list: &CallList) -> String {
     text
 }
 
-/// Returns the lines that follow a call's row: the explanation of a denial, or else the message of Keyrum's own error.
-fn details(call: &LoggedCall) -> &[String] {
-    match summary(call) {
+/// Returns the lines that follow a call's row: the explanation of a denial or else the message of Keyrum's own error, and
+/// what reruns have shown.
+fn details(call: &LoggedCall) -> Vec<&String> {
+    let own = match summary(call) {
         [_, denial @ ..] if !denial.is_empty() => denial,
         _ if call.fault.is_none() => call.message.as_slice(),
         _ => &[],
-    }
+    };
+    own.iter().chain(call.explanation.iter().filter(|line| !own.contains(line))).collect()
 }
 
 fn summary(call: &LoggedCall) -> &[String] {

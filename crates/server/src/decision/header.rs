@@ -6,7 +6,7 @@
 //! - A client that sends [`ASKS_DECISION_HEADER`], as the lab does, if the cluster accepts any credentials. Such a
 //!   client could act as any account's root user anyway.
 //!
-//! Every call of a test pays for the header, so an allowed direct call has a short form, which is decoded only when
+//! Every call of a test pays for the header, so a successful direct call has a short form, which is decoded only when
 //! somebody lists the calls: `MODE ACCOUNT KEY-ARN PRINCIPAL`, where the mode and the key may be `-`. All other calls
 //! have JSON. Neither form is a public interface.
 
@@ -18,7 +18,7 @@ use keyrum_state::Caller;
 use keyrum_types::{Region, key_arn};
 use serde_json::json;
 
-use super::{CallDecision, CallFacts, Denial};
+use super::{CallDecision, CallFacts, Denial, FailureContext};
 use crate::service_call::SOURCE_ARN;
 
 /// The response header with the record.
@@ -56,13 +56,20 @@ impl Detail {
 
 impl CallFacts {
     /// Returns the value of [`DECISION_HEADER`].
-    pub fn encode(&self, region: &Region, caller: &Caller, denial: Option<Denial>) -> HeaderValue {
+    pub fn encode(
+        &self,
+        region: &Region,
+        caller: &Caller,
+        denial: Option<Denial>,
+        failure: Option<Box<FailureContext>>,
+    ) -> HeaderValue {
         if denial.is_none()
+            && failure.is_none()
             && let Some(short) = self.short_form(region, caller)
         {
             return short;
         }
-        let text = json!(self.decision(region, caller, denial)).to_string();
+        let text = json!(CallDecision { failure, ..self.decision(region, caller, denial) }).to_string();
         // Only the conversion from bytes accepts characters outside ASCII.
         let bytes = text.replace('\x7f', "\\u007f").into_bytes();
         HeaderValue::try_from(bytes).expect("JSON escapes all other control characters")
@@ -144,7 +151,7 @@ mod tests {
                 (key, key, None, false),
             ] {
                 let facts = CallFacts { key, destination_key, view, role_from_url, ..CallFacts::default() };
-                let decoded = CallDecision::decode(facts.encode(&region, caller, None).as_bytes());
+                let decoded = CallDecision::decode(facts.encode(&region, caller, None, None).as_bytes());
                 assert_eq!(decoded, Some(facts.decision(&region, caller, None)));
             }
         }

@@ -4,7 +4,7 @@
 //! This module contains no authorization rules. It runs the real operation as a dry run for the given principal, and
 //! collects the evidence for each authorization decision. A dry run evaluates a write without submitting it to the Raft
 //! log, and contacts no custom key store. If the user gives only some parameters, the `request` module builds the
-//! smallest request that passes validation.
+//! smallest request that passes validation. [`rerun`] explains any failed call with such dry runs.
 
 mod denied;
 mod explanation;
@@ -13,6 +13,7 @@ mod not_evaluated;
 mod other_services;
 mod report;
 mod request;
+pub mod rerun;
 
 use std::collections::BTreeMap;
 
@@ -207,6 +208,7 @@ fn dry_run_context(caller: Caller) -> RequestContext {
         request_id: [0; 16],
         trace: AuditTrace::default(),
         dry_run: true,
+        pinned_view: None,
     }
 }
 

@@ -54,7 +54,8 @@ use crate::protocol::rpc::Protocol;
 use crate::role_url::path::route_path;
 
 /// The response header that contains the request id.
-const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
+/// The response header with the request's ID.
+pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
 /// The first byte of every TLS connection. Source: RFC 8446, section 5.1, `handshake`.
 const TLS_HANDSHAKE: u8 = 22;

@@ -50,6 +50,7 @@ pub use admission::overloaded;
 pub use browser::{InvalidWebOrigin, WebOrigin};
 pub use client_info::{ClientInfo, ProxyToken, RequestFacts, TlsFacts};
 pub use closing_notice::CLOSING_HEADER;
+pub use connection::REQUEST_ID;
 pub use connection_faults::Breakage;
 pub use event_stream::EventStream;
 pub use forwarder::{Destination, Forwarder, RelayedBody, RequestBody};

@@ -189,6 +189,10 @@ impl Backend for Service {
         (self.group().term(), self.group().node())
     }
 
+    fn state_index(&self) -> keyrum_types::LogIndex {
+        self.group().state_index()
+    }
+
     fn is_ready(&self) -> bool {
         self.group().not_ready().is_none()
     }
@@ -307,7 +311,9 @@ impl Backend for Service {
 
 pub(crate) fn api_error(service: &Service, context: &RequestContext, operation: &str, error: ServiceError) -> ApiError {
     keyrum_service::note_error(&error);
-    service.faults().log_missed_wait(operation, &error);
+    if !context.dry_run {
+        service.faults().log_missed_wait(operation, &error);
+    }
     let error_context = errors::ErrorContext {
         region: service.region(),
         account: context.caller.account,

@@ -1,7 +1,7 @@
 //! The protocols of KMS: the service model, JSON and CBOR, request validation and the API's error type.
 //! `query` has the protocol of STS and IAM.
 
-mod blob_encoding;
+pub(crate) mod blob_encoding;
 pub mod cbor;
 pub(crate) mod error;
 pub mod fields;

@@ -38,7 +38,12 @@ impl FeedRecorder {
         let feed = feed.filter(|feed| feed.is_recording(request.received_at))?;
         Some(Self {
             feed: feed.clone(),
-            entry: FeedEntry { at: request.received_at, operation: operation.name, ..FeedEntry::default() },
+            entry: FeedEntry {
+                request_id: request.id,
+                at: request.received_at,
+                operation: operation.name,
+                ..FeedEntry::default()
+            },
             is_validated: false,
             explanation: None,
         })

@@ -106,6 +106,10 @@ impl IdentityManager {
         name: &str,
     ) -> Result<Result<(), NoFallback>, ServiceError> {
         let rule = |state: &State| state.session_fallback(account, name, self.enforcement());
+        if let Some(view) = &ctx.pinned_view {
+            return Ok(rule(view));
+        }
+
         let state = self.group.state();
         if let Err(reason) = rule(&state) {
             return Ok(Err(reason));

@@ -468,7 +468,7 @@ impl Operations {
         let mut view = None;
         let is_unrestricted =
             ctx.caller.is_root() && !ctx.caller.is_declared() && self.log().applied_state().organization().is_none();
-        if !is_unrestricted || input.custom_key_store_id.is_some() {
+        if !is_unrestricted || input.custom_key_store_id.is_some() || ctx.pinned_view.is_some() {
             let state = self.log().read(ctx).await?;
             let access =
                 KeyAccessRequest { recipient: recipient.as_ref(), ..KeyAccessRequest::new("GenerateRandom", "") };

@@ -295,7 +295,9 @@ impl Operations {
         let command = Command::RevokeGrant(command::RevokeGrant { key, grant });
         self.remove_grant(ctx, command, input.dry_run).await.map_err(|error| match error {
             // A dry run does not look the grant up.
-            ServiceError::Refused(Refusal::NoSuchGrant { .. }) if input.dry_run => ServiceError::DryRun,
+            ServiceError::Refused(Refusal::NoSuchGrant { .. }) if input.dry_run && ctx.pinned_view.is_none() => {
+                ServiceError::DryRun
+            }
             error => error,
         })
     }

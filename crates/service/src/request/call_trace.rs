@@ -36,7 +36,9 @@ pub struct CallTrace {
 struct Notes {
     view: Option<UsedView>,
     written_key: Option<KeyRef>,
-    denied_entry: Option<LogIndex>,
+    /// The call's log entry, if the state machine has rejected it.
+    rejected_entry: Option<LogIndex>,
+    is_entry_denied: bool,
     requested_move: Option<Stamp>,
     transient_key: Option<(KeyRef, KeyState)>,
     material_version: Option<usize>,
@@ -46,7 +48,8 @@ impl Notes {
     const NONE: Self = Self {
         view: None,
         written_key: None,
-        denied_entry: None,
+        rejected_entry: None,
+        is_entry_denied: false,
         requested_move: None,
         transient_key: None,
         material_version: None,
@@ -83,7 +86,12 @@ impl CallTrace {
 
     /// Returns the index of the call's log entry, if the state machine denied it.
     pub fn denied_entry(&self) -> Option<LogIndex> {
-        self.notes.denied_entry
+        if self.notes.is_entry_denied { self.notes.rejected_entry } else { None }
+    }
+
+    /// Returns the index of the call's log entry, if the state machine rejected it for any reason.
+    pub fn rejected_entry(&self) -> Option<LogIndex> {
+        self.notes.rejected_entry
     }
 
     /// Returns the key that was Creating or Updating, if the call failed because of that, or described the key.
@@ -149,12 +157,12 @@ pub(crate) fn note_view(view: UsedView) {
 }
 
 pub(crate) fn note_entry(applied: &ProposalResult, command_key: Option<KeyRef>) {
-    let is_denied = matches!(applied.outcome, Err(Refusal::NotAuthorized(_)));
     let mut events = applied.outcome.iter().flatten();
     NOTES.set(Notes {
         view: Some(UsedView::Read(ReadMode::Linearizable)),
         written_key: events.find_map(|event| event.keys().first().copied()).or(command_key),
-        denied_entry: is_denied.then_some(applied.index),
+        rejected_entry: applied.outcome.is_err().then_some(applied.index),
+        is_entry_denied: matches!(applied.outcome, Err(Refusal::NotAuthorized(_))),
         ..Notes::NONE
     });
 }

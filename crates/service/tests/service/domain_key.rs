@@ -34,6 +34,7 @@ fn request() -> RequestContext {
         request_id: [1; 16],
         trace: AuditTrace::default(),
         dry_run: false,
+        pinned_view: None,
     }
 }
 

@@ -121,6 +121,7 @@ fn context(caller: Caller) -> RequestContext {
         request_id: [1; 16],
         trace: Default::default(),
         dry_run: false,
+        pinned_view: None,
     }
 }
 

@@ -27,6 +27,7 @@ fn request(byte: u8) -> RequestContext {
         request_id: [byte; 16],
         trace: AuditTrace::default(),
         dry_run: false,
+        pinned_view: None,
     }
 }
 

@@ -61,6 +61,10 @@ impl Operations {
         if !key.is_in_store() {
             return Ok(None);
         }
+        // Even a dry run counts against the store's quota, and that of Decrypt calls the store.
+        if ctx.pinned_view.is_some() {
+            return Err(ServiceError::Unavailable { why: "a rerun does not use a custom key store".to_owned() });
+        }
         ctx.trace.record_key_store(|| KeyMetadata::from_state(key, state).key_store);
         let backend_key = BackendKey::of(state, key, operation);
         if let Some(backend_key) = &backend_key {

@@ -1,0 +1,272 @@
+//! Explains a failed call by having nodes [rerun](keyrum_server::explain::rerun) it, and words where it succeeds.
+//!
+//! An error that the state decided is rerun in its own Region: unchanged, on earlier states, and in other spellings. Unless
+//! that explains it, and for every other error, the request is rerun in the other Regions. Their histories are not
+//! searched, because that names writes that have nothing to do with the call.
+
+mod producers;
+mod regions;
+
+use std::time::Duration;
+
+use keyrum_consensus::{HistoryEntry, ReadMode};
+use keyrum_endpoint::api_faults::{FailedRequest, LoggedCall, RerunInputs};
+use keyrum_server::explain::rerun::{
+    Failure, NamedEntry, RerunCaller, RerunReport, RerunRequest, Spelling, UNKNOWN_CALLER, request_id_of,
+};
+use keyrum_types::Region;
+use tokio::time::{Instant, timeout_at};
+
+use super::choice::is_decided_by_state;
+use crate::ControlError;
+use crate::controller::LocalCluster;
+use crate::discovery::RunningCluster;
+use crate::faults::ledger::LedgerEntry;
+use crate::history::{self, HistoryQuery, LIMIT_MAX};
+use crate::region_client::RegionClient;
+
+/// How long one Region may take. A node stops its reruns after a second, but a Region without a quorum never responds.
+const REGION_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// Explains the failed calls of one test.
+pub(super) struct Explainer<'e> {
+    cluster: RunningCluster,
+    /// All calls, oldest first.
+    calls: &'e [LoggedCall],
+    ledger: &'e [LedgerEntry],
+    inputs: RerunInputs,
+    deadline: Instant,
+}
+
+/// A failed call that can be rerun.
+struct Subject<'s> {
+    call: &'s LoggedCall,
+    region: &'s Region,
+    request: &'s FailedRequest,
+}
+
+impl<'e> Explainer<'e> {
+    pub(super) async fn new(
+        cluster: &LocalCluster,
+        calls: &'e [LoggedCall],
+        ledger: &'e [LedgerEntry],
+        deadline: Instant,
+    ) -> Result<Self, ControlError> {
+        Ok(Self { cluster: cluster.find().await?, calls, ledger, inputs: cluster.rerun_inputs().await?, deadline })
+    }
+
+    /// Returns whether the log has kept a call's request.
+    pub(super) fn has_request_of(&self, call: &LoggedCall) -> bool {
+        self.subject(call).is_some()
+    }
+
+    fn subject<'s>(&'s self, call: &'s LoggedCall) -> Option<Subject<'s>> {
+        let request = self.inputs.failed.iter().find(|request| request.number == call.number)?;
+        Some(Subject { call, region: call.region.as_ref()?, request })
+    }
+
+    /// Returns the lines about a failed call, which follow the line that names it and its error.
+    pub(super) async fn explain(&self, call: &LoggedCall) -> Vec<String> {
+        let subject = self.subject(call);
+        if !is_decided_by_state(call) {
+            let mut lines = self.name_obstacle(call);
+            if let Some(subject) = &subject
+                && !was_executed(call)
+            {
+                lines.extend(self.try_other_regions(subject, None).await);
+            }
+            return lines;
+        }
+
+        // The log's missed waits say more about this than a rerun could.
+        if let Some(key) = call.decision.as_ref().and_then(|decision| decision.transient_key.as_ref()) {
+            return vec![format!("The key was still {}.", key.state)];
+        }
+        let Some((subject, caller)) =
+            subject.and_then(|subject| self.caller_of(&subject).map(|caller| (subject, caller)))
+        else {
+            return denial(call, false);
+        };
+        match self.rerun_at_home(&subject, caller).await {
+            Ok(report) => self.describe(&subject, &report).await,
+            Err(cause) => [vec![format!("It was not rerun: {cause}.")], denial(call, false)].concat(),
+        }
+    }
+
+    /// Names what has kept the state from deciding a call.
+    fn name_obstacle(&self, call: &LoggedCall) -> Vec<String> {
+        let Some(number) = call.fault else {
+            let is_throttled = call.error.as_deref() == Some("ThrottlingException");
+            return if is_throttled {
+                vec!["It exceeded a request quota.".to_owned()]
+            } else {
+                Vec::from_iter(call.message.clone())
+            };
+        };
+        let has_met = |entry: &&LedgerEntry| {
+            entry.fault.number == number
+                && entry.at_endpoint.as_ref().is_some_and(|count| count.calls.contains(&call.number))
+        };
+        let description =
+            self.ledger.iter().rfind(has_met).map_or_default(|entry| format!(": {}", entry.fault.description));
+        let when = if was_executed(call) { ", after the Region had executed the call" } else { "" };
+        vec![format!("Fault {number} caused this{when}{description}.")]
+    }
+
+    fn caller_of(&self, subject: &Subject<'_>) -> Option<RerunCaller> {
+        if let Some(saved) = &subject.request.caller {
+            return Some(RerunCaller::Saved(Box::new(saved.clone())));
+        }
+        let call = subject.call;
+        if call.error.as_deref() != Some(UNKNOWN_CALLER) {
+            return None;
+        }
+
+        let mut same_key = self.calls.iter().filter(|other| other.access_key == call.access_key);
+        let principal = same_key.find_map(|other| Some(other.decision.as_ref()?.principal.clone()));
+        Some(RerunCaller::Rejected { access_key: call.access_key.clone()?, principal })
+    }
+
+    async fn rerun_at_home(&self, subject: &Subject<'_>, caller: RerunCaller) -> Result<RerunReport, String> {
+        let call = subject.call;
+        let read_mode = call.decision.as_ref().and_then(|decision| decision.read_mode);
+        let failure = Failure {
+            error: call.error.clone().unwrap_or_default(),
+            index: subject.request.index,
+            may_be_stale: read_mode.is_some_and(|mode| mode > ReadMode::Lease),
+            producers: producers::before(call, self.calls, &self.inputs.producing),
+        };
+        let request = RerunRequest {
+            operation: call.operation.to_string(),
+            members: subject.request.members.clone(),
+            caller,
+            failure: Some(failure),
+        };
+        self.rerun(subject.region, &request).await
+    }
+
+    async fn rerun(&self, region: &Region, request: &RerunRequest) -> Result<RerunReport, String> {
+        let client = RegionClient::of(&self.cluster, region);
+        let response = client.read(|node| async move { node.rerun(request).await });
+        match timeout_at(self.deadline.min(Instant::now() + REGION_TIME_MAX), response).await {
+            Ok(report) => report.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("{region} did not respond in time")),
+        }
+    }
+
+    /// Words the reruns in a call's own Region, and tries the other Regions unless the call itself is at fault.
+    async fn describe(&self, subject: &Subject<'_>, report: &RerunReport) -> Vec<String> {
+        let call = subject.call;
+        if let Some(line) = self.describe_stale_view(subject, report).await {
+            return vec![line];
+        }
+
+        let mut lines = Vec::new();
+        if let Some(entry) = &report.breaking {
+            let breaking = self.name_entry(subject, entry).await;
+            lines.push(format!("It would have succeeded before {breaking}."));
+            // One call can have several entries, as when the primary key moves.
+            if let Some(entry) = &report.error_began
+                && let began = self.name_entry(subject, entry).await
+                && began != breaking
+            {
+                lines.push(format!("It has had this error since {began}."));
+            }
+        }
+        if let Some(spelling) = &report.spelling {
+            lines.push(self.describe_spelling(subject, spelling));
+        } else if report.error == call.error {
+            lines.extend(self.try_other_regions(subject, Some(report)).await);
+        }
+        if report.is_incomplete && report.error == call.error && report.spelling.is_none() {
+            lines.push("Not all earlier states were tried, because the history is too long or incomplete.".to_owned());
+        }
+
+        lines.extend(denial(call, may_advise(report)));
+        lines
+    }
+
+    /// Names the earlier write that a call could not see yet.
+    async fn describe_stale_view(&self, subject: &Subject<'_>, report: &RerunReport) -> Option<String> {
+        let entry = report.hidden.as_ref().or(report.later.as_ref())?;
+        match self.call_behind(subject.region, entry).await {
+            Some(write) if write.number < subject.call.number => {
+                Some(format!("It succeeds once {}, is visible.", name_call(write, subject.region)))
+            }
+            None if report.hidden.is_some() => {
+                Some(format!("It succeeds once this change is visible: {}.", entry.effect))
+            }
+            _ => None,
+        }
+    }
+
+    fn describe_spelling(&self, subject: &Subject<'_>, spelling: &Spelling) -> String {
+        let changes = spelling.changes.join(", ");
+        match self.calls.iter().find(|call| Some(call.number) == spelling.producer) {
+            Some(producer) => {
+                format!("It would succeed with the parameters of {}: {changes}.", name_call(producer, subject.region))
+            }
+            None => format!("It would succeed with {changes}."),
+        }
+    }
+
+    /// Names an entry by its call, or else by its effect.
+    async fn name_entry(&self, subject: &Subject<'_>, entry: &NamedEntry) -> String {
+        let call = self.call_behind(subject.region, entry).await;
+        call.map_or_else(|| entry.effect.clone(), |call| name_call(call, subject.region))
+    }
+
+    /// Returns the logged call that has caused an entry, in its Region or through a message from another.
+    async fn call_behind(&self, region: &Region, entry: &NamedEntry) -> Option<&LoggedCall> {
+        let request_id = match &entry.request_id {
+            Some(id) => id.clone(),
+            None => timeout_at(self.deadline, self.request_behind_delivery(region, entry)).await.ok()??,
+        };
+        self.calls.iter().find(|call| *call.request_id == *request_id)
+    }
+
+    /// Returns the ID of the request that started the chain of messages that an entry has received.
+    async fn request_behind_delivery(&self, region: &Region, entry: &NamedEntry) -> Option<String> {
+        let query = HistoryQuery {
+            key_id: Some(entry.delivered_key?),
+            all_regions: true,
+            limit: LIMIT_MAX,
+            ..HistoryQuery::default()
+        };
+        let page = history::page(&self.cluster, &query, &|_, _, _| ()).await.ok()?;
+        let delivery =
+            page.entries.into_iter().find(|found| found.region == *region && found.logged.index == entry.index)?;
+        let cause = delivery.links?.cause?;
+
+        let index = cause.index;
+        let client = RegionClient::of(&self.cluster, &cause.region);
+        let part = client.read(|node| async move { node.log_rows(index).await }).await.ok()?;
+        let row = part.rows.into_iter().find(|row| row.index == index)?;
+        request_id_of(&HistoryEntry::from_row(&row.into()).ok()?)
+    }
+}
+
+/// Returns whether a fault has failed a call only after a node had executed it.
+fn was_executed(call: &LoggedCall) -> bool {
+    call.fault.is_some() && call.decision.is_some()
+}
+
+/// Returns whether advice to change the state is safe: the request itself is right, and the advice undoes no write.
+fn may_advise(report: &RerunReport) -> bool {
+    report.breaking.is_none() && report.spelling.is_none() && !report.is_incomplete
+}
+
+/// Returns a call's name in a sentence about `region`, such as `call 3, RevokeGrant`.
+fn name_call(call: &LoggedCall, region: &Region) -> String {
+    let elsewhere = call.region.iter().find(|own| *own != region).map_or_default(|own| format!(" in {own}"));
+    format!("call {}, {}{elsewhere}", call.number, call.operation)
+}
+
+/// Returns the reason for a call's denial, its near matches, and with `may_advise` the change that would allow it.
+fn denial(call: &LoggedCall, may_advise: bool) -> Vec<String> {
+    let Some(denial) = call.decision.as_ref().and_then(|decision| decision.denial.as_ref()) else {
+        return Vec::new();
+    };
+    let advice = denial.advice.iter().skip(usize::from(!may_advise)).cloned();
+    [denial.headline()].into_iter().chain(advice).collect()
+}
