@@ -24,7 +24,7 @@ use keyrum_control::supervisor::protocol::{PowerLoss, Request};
 use keyrum_control::{Failure, clock, fault_tolerance, propagation};
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_lab::experiment::FaultWindow;
-use keyrum_lab::scenario::effect::{Effect, StopMode, cut_links};
+use keyrum_lab::scenario::effect::{Effect, NodeChange, StopMode, cut_links};
 use keyrum_lab::scenario::impairment::impaired_by;
 use keyrum_lab::scenario::{FaultPlan, Origin};
 use keyrum_lab::script::ControlRequest;
@@ -357,7 +357,7 @@ impl ScenarioInjector {
         for effect in effects {
             if let Effect::Stop(nodes, StopMode::Kill | StopMode::PowerLoss { .. }) = effect {
                 killed.extend(nodes);
-            } else if let Effect::Corrupt(node, ..) = effect {
+            } else if let Effect::Node(node, NodeChange::Corrupt(..)) = effect {
                 killed.push(node);
             }
         }

@@ -20,48 +20,62 @@ use serde::{Deserialize, Serialize};
 pub enum Effect {
     /// Changes some of a node's links.
     Link(Link),
-    /// Makes a node's existing connections to its peers drop their data.
-    HalfOpen(NodeName),
-    /// Lets the certificates of a Region's nodes expire, and renews them at the end.
-    ExpireCertificates(Region),
+    /// Changes a node, its disk or its clock.
+    Node(NodeName, NodeChange),
+    /// Changes a whole Region.
+    Region(Region, RegionChange),
     /// Stops nodes until the fault ends.
     Stop(Vec<NodeName>, StopMode),
-    /// Makes the disk of a running node fail or slow down.
-    Disk(NodeName, DiskChange),
-    /// Kills a node and corrupts this file, or else one that the backend chooses.
-    Corrupt(NodeName, Corruption, Option<String>),
-    /// Damages these files of a running node, or else files that the seed chooses.
-    DamageFiles(NodeName, FileDamage, Option<StoreFiles>),
-    /// Copies a node's disk, and restores the copy at the end.
-    RestoreDisk(NodeName),
-    /// Kills a node and erases its disk.
-    EraseDisk(NodeName),
     /// Replaces or delays responses. The backend chooses the fault's number.
     Api(ApiFaultInjection),
     /// Gives the KMS service of these nodes, which are whole Regions, a lag, a hold or an outage.
     Service(Vec<NodeName>, Fault),
     /// Breaks one mock key store, or both.
     KeyStore(KeyStoreFault, Option<MockStore>),
-    /// Makes a node's clock wrong.
-    Clock(NodeName, ClockChange),
-    /// Advances a Region's clock by this many milliseconds.
-    AdvanceClock(Region, u64),
-    /// Only records that a script advances a Region's clock by this many milliseconds.
-    RecordClockAdvance(Region, u64),
     /// Advances every Region's clock by this many milliseconds, shortly before the fault ends.
     AdvanceClocksAtEnd(u64),
-    /// Adds a node to a Region.
-    AddMember(Region),
-    /// Removes a node for good.
-    RemoveMember(NodeName),
-    /// Makes a node write a snapshot.
-    Snapshot(NodeName),
-    /// Makes a node write a snapshot, and purge its log.
-    Purge(NodeName),
-    /// Starts a second process on a node's data directory.
-    SecondStart(NodeName),
-    /// Rotates a Region's domain key, or destroys an old version.
-    RotateDomainKey(Region),
+}
+
+/// What happens to one node.
+#[derive(Debug, Clone, PartialEq)]
+pub enum NodeChange {
+    /// Its existing connections to its peers drop their data.
+    HalfOpen,
+    /// Its disk fails or slows down.
+    Disk(DiskChange),
+    /// It is killed, and this file is corrupted, or else one that the backend chooses.
+    Corrupt(Corruption, Option<String>),
+    /// These files are damaged while it runs, or else files that the seed chooses.
+    DamageFiles(FileDamage, Option<StoreFiles>),
+    /// Its disk returns, at the end of the fault, to its state at the start.
+    RestoreDisk,
+    /// It is killed, and its disk is erased.
+    EraseDisk,
+    /// Its clock is wrong.
+    Clock(ClockChange),
+    /// It is removed for good.
+    RemoveMember,
+    /// It writes a snapshot.
+    Snapshot,
+    /// It writes a snapshot, and purges its log.
+    Purge,
+    /// A second process starts on its data directory.
+    SecondStart,
+}
+
+/// What happens to a whole Region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RegionChange {
+    /// The certificates of its nodes expire, and are renewed at the end of the fault.
+    ExpireCertificates,
+    /// Its clock advances by this many milliseconds.
+    AdvanceClock(u64),
+    /// A script advances its clock by this many milliseconds, which the backend only records.
+    RecordClockAdvance(u64),
+    /// It gets another node.
+    AddMember,
+    /// It rotates its domain key, or destroys an old version.
+    RotateDomainKey,
 }
 
 /// What happens to the files of a running node.

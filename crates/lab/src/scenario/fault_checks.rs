@@ -14,7 +14,7 @@ use keyrum_peers::NodeName;
 use keyrum_types::{NodeId, Region};
 use keyrum_xks::KeyStoreFault::{StoreForgets, StoreRotates};
 
-use super::effect::{DiskChange, StoreFiles};
+use super::effect::{DiskChange, NodeChange, StoreFiles};
 use super::fault_table::{FaultTable, Unsynced};
 use super::fault_targets::FarEnd;
 use super::{
@@ -35,8 +35,10 @@ impl ParsedFault {
 
         let reason = match &self.plan.action {
             _ if mode != ExecutionMode::Simulation => return Ok(()),
-            Action::Disk(DiskChange::Full(1..)) => "a simulated disk is full at once; omit --after",
-            Action::Corrupt(Corruption::Flip, file) if StoreFiles::of_simulated_flip(file.as_deref()).is_none() => {
+            Action::Node(NodeChange::Disk(DiskChange::Full(1..))) => "a simulated disk is full at once; omit --after",
+            Action::Node(NodeChange::Corrupt(Corruption::Flip, file))
+                if StoreFiles::of_simulated_flip(file.as_deref()).is_none() =>
+            {
                 "in a simulation, name journal (any part of the log) or mark, omit the file"
             }
             _ => return Ok(()),

@@ -15,7 +15,7 @@ use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_peers::faults::{Direction, NodeOrRegion};
 use keyrum_types::Region;
 
-use super::effect::{DiskChange, LinkChange, StopMode};
+use super::effect::{DiskChange, LinkChange, NodeChange, StopMode};
 use super::fault_plan::{Action, Answer, NodeOrder, Traffic, Word};
 use super::fault_table::FaultTable;
 use super::fault_targets::{End, FarEnd, SAME_TARGETS, Targets};
@@ -114,13 +114,13 @@ fn action_of(spec: FaultSpec, kill_mode: StopMode) -> Action {
         FaultSpec::Hold { key, pending_rotations } => Action::Hold { key, pending_rotations },
         FaultSpec::Kill { node: _ } => Action::Stop(kill_mode),
         FaultSpec::Pause { node: _ } => Action::Stop(StopMode::Pause),
-        FaultSpec::SyncFails { node: _, after } => Action::Disk(DiskChange::SyncFails(after)),
-        FaultSpec::DiskFull { node: _, after } => Action::Disk(DiskChange::Full(after)),
-        FaultSpec::ReadFails { node: _, after } => Action::Disk(DiskChange::ReadFails(after)),
-        FaultSpec::SlowDisk { node: _, by_ms } => Action::Disk(DiskChange::Slow(by_ms)),
-        FaultSpec::HungDisk { node: _ } => Action::Disk(DiskChange::Hung),
-        FaultSpec::Flip { node: _, file } => Action::Corrupt(Corruption::Flip, file),
-        FaultSpec::Tear { node: _, file } => Action::Corrupt(Corruption::Tear, file),
+        FaultSpec::SyncFails { node: _, after } => Action::Node(NodeChange::Disk(DiskChange::SyncFails(after))),
+        FaultSpec::DiskFull { node: _, after } => Action::Node(NodeChange::Disk(DiskChange::Full(after))),
+        FaultSpec::ReadFails { node: _, after } => Action::Node(NodeChange::Disk(DiskChange::ReadFails(after))),
+        FaultSpec::SlowDisk { node: _, by_ms } => Action::Node(NodeChange::Disk(DiskChange::Slow(by_ms))),
+        FaultSpec::HungDisk { node: _ } => Action::Node(NodeChange::Disk(DiskChange::Hung)),
+        FaultSpec::Flip { node: _, file } => Action::Node(NodeChange::Corrupt(Corruption::Flip, file)),
+        FaultSpec::Tear { node: _, file } => Action::Node(NodeChange::Corrupt(Corruption::Tear, file)),
         FaultSpec::Store { fault, only } => Action::KeyStore(fault, only),
     }
 }

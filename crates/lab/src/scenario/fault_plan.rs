@@ -17,12 +17,11 @@ use std::time::Duration;
 
 use keyrum_control::faults::{MockStore, OutageMode};
 use keyrum_control::logical_ids::KeyName;
-use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_endpoint::api_faults::ApiFaultEffect;
 use keyrum_peers::faults::{Direction, HeldKey, PartitionShape};
 use keyrum_xks::KeyStoreFault;
 
-use super::effect::{ClockChange, DiskChange, FileDamage, LinkChange, StopMode, StoreFiles};
+use super::effect::{ClockChange, LinkChange, NodeChange, RegionChange, StopMode};
 use super::fault_table::FaultTable;
 use super::fault_targets::{End, Targets};
 use super::{Event, FaultKind};
@@ -76,10 +75,6 @@ pub(crate) enum Action {
     Partition { shape: PartitionShape, order: NodeOrder, cuts_clients: bool },
     /// Holds back all traffic of the node.
     Stall,
-    /// Makes the node's connections to its peers drop their data.
-    HalfOpen,
-    /// Lets the certificates of the Region's nodes expire.
-    ExpireCertificates,
     /// Partitions the Region from the others, while all clocks advance by this many milliseconds.
     Away(u64),
     /// Fails the Region's requests, and partitions it from the others. With `kms_only`, STS and IAM stay up.
@@ -96,34 +91,10 @@ pub(crate) enum Action {
     Stop(StopMode),
     /// Stops all nodes of the Region.
     StopRegion(StopMode),
-    /// Makes the node's disk fail or slow down.
-    Disk(DiskChange),
-    /// Kills the node and corrupts this file, or else one that the backend chooses.
-    Corrupt(Corruption, Option<String>),
-    /// Damages these files of the running node, or else files that the seed chooses.
-    DamageFiles(FileDamage, Option<StoreFiles>),
-    /// Restores the node's disk, at the end of the fault, to its state at the start.
-    RestoreDisk,
-    /// Kills the node and erases its disk.
-    EraseDisk,
-    /// Makes the node's clock wrong.
-    Clock(ClockChange),
-    /// Advances the Region's clock by this many milliseconds.
-    AdvanceClock(u64),
-    /// Only records that a script advances the Region's clock by this many milliseconds.
-    RecordClockAdvance(u64),
-    /// Adds a node to the Region.
-    AddMember,
-    /// Removes the node.
-    RemoveMember,
-    /// Makes the node write a snapshot.
-    Snapshot,
-    /// Makes the node write a snapshot, and purge its log.
-    Purge,
-    /// Starts a second process on the node's data directory.
-    SecondStart,
-    /// Rotates the Region's domain key, or destroys an old version.
-    RotateDomainKey,
+    /// Changes the node.
+    Node(NodeChange),
+    /// Changes the Region.
+    Region(RegionChange),
 }
 
 /// The traffic that a fault on links affects.
@@ -209,13 +180,13 @@ impl FaultPlan {
         let by_ms = self.advance_ms();
         let words = ["clock advance".to_owned(), compact_duration(Duration::from_millis(by_ms))];
         let text = words.into_iter().map(Word::Fixed).chain([Word::Target { end: End::Near, written: None }]);
-        Self { action: Action::RecordClockAdvance(by_ms), text: text.collect(), ..self.clone() }
+        Self { action: Action::Region(RegionChange::RecordClockAdvance(by_ms)), text: text.collect(), ..self.clone() }
     }
 
     /// Returns the multiple of the true rate at which the fault makes a monotonic clock run, if it changes that rate.
     pub fn clock_rate(&self) -> Option<f64> {
         match self.action {
-            Action::Clock(ClockChange::Rate(rate)) => Some(rate),
+            Action::Node(NodeChange::Clock(ClockChange::Rate(rate))) => Some(rate),
             _ => None,
         }
     }
@@ -223,7 +194,7 @@ impl FaultPlan {
     /// Returns how far a `time-passes` fault advances its Region's clock, or 0 for any other fault.
     pub(crate) fn advance_ms(&self) -> u64 {
         match self.action {
-            Action::AdvanceClock(by_ms) | Action::RecordClockAdvance(by_ms) => by_ms,
+            Action::Region(RegionChange::AdvanceClock(by_ms) | RegionChange::RecordClockAdvance(by_ms)) => by_ms,
             _ => 0,
         }
     }

@@ -6,7 +6,7 @@
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Fault, FaultScope};
 
-use super::effect::{ClockChange, DiskChange, Effect, Link, LinkChange};
+use super::effect::{ClockChange, DiskChange, Effect, Link, LinkChange, NodeChange, RegionChange};
 use crate::experiment::Impaired;
 use crate::measure::STALL_US;
 
@@ -24,36 +24,35 @@ pub fn impaired_by(effects: &[Effect], nodes: &[NodeName]) -> Option<Impaired> {
         match effect {
             Effect::Api(_)
             | Effect::KeyStore(..)
-            | Effect::ExpireCertificates(_)
+            | Effect::Region(_, RegionChange::ExpireCertificates)
             | Effect::Service(_, Fault::Outage { .. }) => return None,
 
             Effect::Link(link) => add_link(&mut impaired, link, nodes),
             Effect::Stop(stopped, _) => impaired.nodes.extend(stopped.iter().map(ToString::to_string)),
-            Effect::Disk(_, DiskChange::Slow(..=HARMLESS_SYNC_MS_MAX)) => {}
-            Effect::Disk(node, _)
-            | Effect::HalfOpen(node)
-            | Effect::Corrupt(node, ..)
-            | Effect::DamageFiles(node, ..)
-            | Effect::RestoreDisk(node)
-            | Effect::EraseDisk(node)
-            | Effect::RemoveMember(node)
-            | Effect::Clock(node, ClockChange::Rate(_)) => {
-                impaired.nodes.insert(node.to_string());
+            Effect::Node(node, change) => {
+                if impairs_node(change) {
+                    impaired.nodes.insert(node.to_string());
+                }
             }
-
-            Effect::Service(..)
-            | Effect::Clock(..)
-            | Effect::AdvanceClock(..)
-            | Effect::RecordClockAdvance(..)
-            | Effect::AdvanceClocksAtEnd(_)
-            | Effect::AddMember(_)
-            | Effect::Snapshot(_)
-            | Effect::Purge(_)
-            | Effect::SecondStart(_)
-            | Effect::RotateDomainKey(_) => {}
+            Effect::Service(..) | Effect::Region(..) | Effect::AdvanceClocksAtEnd(_) => {}
         }
     }
     Some(impaired)
+}
+
+fn impairs_node(change: &NodeChange) -> bool {
+    match change {
+        NodeChange::Disk(DiskChange::Slow(..=HARMLESS_SYNC_MS_MAX)) => false,
+        NodeChange::Disk(_)
+        | NodeChange::HalfOpen
+        | NodeChange::Corrupt(..)
+        | NodeChange::DamageFiles(..)
+        | NodeChange::RestoreDisk
+        | NodeChange::EraseDisk
+        | NodeChange::RemoveMember
+        | NodeChange::Clock(ClockChange::Rate(_)) => true,
+        NodeChange::Clock(_) | NodeChange::Snapshot | NodeChange::Purge | NodeChange::SecondStart => false,
+    }
 }
 
 fn add_link(impaired: &mut Impaired, link: &Link, nodes: &[NodeName]) {

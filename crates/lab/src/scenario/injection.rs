@@ -33,8 +33,6 @@ impl FaultPlan {
                 let traffic = if nodes.len() == 1 { Traffic::Clients(None) } else { Traffic::NodesAndClients };
                 return self.link_effects(nodes, LinkChange::Hold, Direction::Both, traffic);
             }
-            Action::HalfOpen => Effect::HalfOpen(node),
-            Action::ExpireCertificates => Effect::ExpireCertificates(region),
             Action::Away(by_ms) => {
                 return Ok([self.sever_region(nodes)?, vec![Effect::AdvanceClocksAtEnd(by_ms)]].concat());
             }
@@ -58,20 +56,8 @@ impl FaultPlan {
             Action::KeyStore(fault, only) => Effect::KeyStore(fault, only),
             Action::Stop(how) => Effect::Stop(vec![node], how),
             Action::StopRegion(how) => Effect::Stop(members_of(nodes, &region), how),
-            Action::Disk(change) => Effect::Disk(node, change),
-            Action::Corrupt(corruption, file) => Effect::Corrupt(node, corruption, file),
-            Action::DamageFiles(damage, files) => Effect::DamageFiles(node, damage, files),
-            Action::RestoreDisk => Effect::RestoreDisk(node),
-            Action::EraseDisk => Effect::EraseDisk(node),
-            Action::Clock(change) => Effect::Clock(node, change),
-            Action::AdvanceClock(by_ms) => Effect::AdvanceClock(region, by_ms),
-            Action::RecordClockAdvance(by_ms) => Effect::RecordClockAdvance(region, by_ms),
-            Action::AddMember => Effect::AddMember(region),
-            Action::RemoveMember => Effect::RemoveMember(node),
-            Action::Snapshot => Effect::Snapshot(node),
-            Action::Purge => Effect::Purge(node),
-            Action::SecondStart => Effect::SecondStart(node),
-            Action::RotateDomainKey => Effect::RotateDomainKey(region),
+            Action::Node(change) => Effect::Node(node, change),
+            Action::Region(change) => Effect::Region(region, change),
         };
         Ok(vec![effect])
     }

@@ -2,7 +2,7 @@
 
 use keyrum_consensus::ReadMode;
 
-use super::effect::{ClockChange, LinkChange};
+use super::effect::{ClockChange, LinkChange, NodeChange};
 use super::fault_plan::Traffic;
 use super::*;
 
@@ -94,7 +94,7 @@ fn all_settings_are_parsed() {
     let traffic = Traffic::NodesAndClients;
     assert_eq!(one_way.action, Action::Links { change, direction, traffic });
     assert_eq!(sever.when, Some(Event::PrimaryMoves));
-    assert_eq!(clock.action, Action::Clock(ClockChange::Offset(-5_000)));
+    assert_eq!(clock.action, Action::Node(NodeChange::Clock(ClockChange::Offset(-5_000))));
     assert_eq!(clock.targets.node, Some(NodeChoice::Number(2)));
 
     let [sessions, keys] = &scenario.workload_tables().collect::<Vec<_>>()[..] else { panic!("{scenario:?}") };

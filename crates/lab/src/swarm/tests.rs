@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::*;
-use crate::scenario::effect::{DiskChange, LinkChange};
+use crate::scenario::effect::{DiskChange, LinkChange, NodeChange};
 use crate::scenario::{Action, Disaster, Event, ExecutionMode, FaultKind, Scenario};
 
 /// Returns the scenarios of the first seeds. Panics if one is invalid.
@@ -48,7 +48,9 @@ fn seeds_draw_valid_and_varied_scenarios() {
     assert!(faults.iter().any(|fault| fault.lasts > seconds(60)));
     assert!(of_kind(FaultKind::Isolate).any(|fault| fault.lasts > seconds(20)));
     assert!(of_kind(FaultKind::HungDisk).any(|fault| fault.lasts > seconds(15)));
-    assert!(faults.iter().any(|fault| matches!(fault.action, Action::Disk(DiskChange::Slow(1_000..)))));
+    assert!(
+        faults.iter().any(|fault| matches!(fault.action, Action::Node(NodeChange::Disk(DiskChange::Slow(1_000..)))))
+    );
     assert!(of_kind(FaultKind::Distant).any(|fault| {
         matches!(fault.action, Action::Links { change: LinkChange::Delay { by_ms: 10_001.., .. }, .. })
     }));

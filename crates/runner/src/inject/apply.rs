@@ -6,7 +6,7 @@ use keyrum_control::Failure;
 use keyrum_control::faults::{FaultInjector, check_caller};
 use keyrum_control::supervisor::protocol::{Corruption, PowerLoss, Reply, Request};
 use keyrum_endpoint::api_faults::ApiFaultInjection;
-use keyrum_lab::scenario::effect::{Effect, StopMode};
+use keyrum_lab::scenario::effect::{Effect, NodeChange, RegionChange, StopMode};
 use keyrum_node::fault_rules::FaultRule;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Fault, NodeOrRegion};
@@ -35,7 +35,7 @@ impl ScenarioInjector {
         for effect in effects {
             match effect {
                 Effect::Link(link) => parts.push((link.node.clone(), link.node_fault().ok_or(ONLY_SIMULATED)?)),
-                Effect::Disk(node, change) => parts.push((node, change.node_fault())),
+                Effect::Node(node, NodeChange::Disk(change)) => parts.push((node, change.node_fault())),
                 Effect::Service(nodes, fault) => parts.extend(nodes.into_iter().map(|node| (node, fault.clone()))),
                 Effect::Api(injection) => {
                     // An unknown caller needs no warning, because a fault without effect makes the run inconclusive.
@@ -45,7 +45,7 @@ impl ScenarioInjector {
                     api_faults.push(injection);
                 }
                 Effect::Stop(nodes, how) => undos.push(self.stop(nodes, how).await?),
-                Effect::Corrupt(node, corruption, file) => {
+                Effect::Node(node, NodeChange::Corrupt(corruption, file)) => {
                     self.corrupt(&node, corruption, file).await?;
                     undos.push(Undo::Replace(node));
                 }
@@ -55,30 +55,34 @@ impl ScenarioInjector {
                     injector.stores.inject(number, &fault, only, None)?;
                     undos.push(Undo::ClearKeyStore(number));
                 }
-                Effect::AddMember(region) => {
+                Effect::Region(region, RegionChange::AddMember) => {
                     let node = new_node_name(injector, &region);
                     self.request_for_node(|node| Request::Add { node }, &node).await?;
                 }
-                Effect::RemoveMember(node) => self.request_for_node(|node| Request::Remove { node }, &node).await?,
-                Effect::AdvanceClock(region, by_ms) => {
+                Effect::Node(node, NodeChange::RemoveMember) => {
+                    self.request_for_node(|node| Request::Remove { node }, &node).await?
+                }
+                Effect::Region(region, RegionChange::AdvanceClock(by_ms)) => {
                     let leader = self.record_clock_advance(region, by_ms)?;
                     let request = AdvanceClockRequest { by_ms, is_step: false };
                     injector.nodes[&leader].advance_clock(request).await?;
                 }
-                Effect::RecordClockAdvance(region, by_ms) => {
+                Effect::Region(region, RegionChange::RecordClockAdvance(by_ms)) => {
                     self.record_clock_advance(region, by_ms)?;
                 }
-                Effect::HalfOpen(_)
-                | Effect::ExpireCertificates(_)
-                | Effect::DamageFiles(..)
-                | Effect::RestoreDisk(_)
-                | Effect::EraseDisk(_)
-                | Effect::Clock(..)
-                | Effect::AdvanceClocksAtEnd(_)
-                | Effect::Snapshot(_)
-                | Effect::Purge(_)
-                | Effect::SecondStart(_)
-                | Effect::RotateDomainKey(_) => return Err(ONLY_SIMULATED.into()),
+                Effect::AdvanceClocksAtEnd(_)
+                | Effect::Region(_, RegionChange::ExpireCertificates | RegionChange::RotateDomainKey)
+                | Effect::Node(
+                    _,
+                    NodeChange::HalfOpen
+                    | NodeChange::DamageFiles(..)
+                    | NodeChange::RestoreDisk
+                    | NodeChange::EraseDisk
+                    | NodeChange::Clock(_)
+                    | NodeChange::Snapshot
+                    | NodeChange::Purge
+                    | NodeChange::SecondStart,
+                ) => return Err(ONLY_SIMULATED.into()),
             }
         }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::effect::{ClockChange, Effect};
+use keyrum_lab::scenario::effect::{ClockChange, Effect, NodeChange};
 use keyrum_lab::seeded_rng::SeededRng;
 
 use super::inject::InjectedFault;
@@ -137,7 +137,7 @@ impl Run {
     fn clock_changes(&self) -> impl Iterator<Item = (usize, &InjectedFault, NodeLocation, ClockChange)> {
         self.active_faults().flat_map(move |(fault_number, injected)| {
             injected.effects.iter().filter_map(move |effect| match effect {
-                Effect::Clock(node, change) => {
+                Effect::Node(node, NodeChange::Clock(change)) => {
                     Some((fault_number, injected, self.inventory.location_of(node), *change))
                 }
                 _ => None,

@@ -20,7 +20,7 @@ use keyrum_consensus::{Ballot, NodeStatus};
 use keyrum_lab::experiment::CheckVerdict;
 use keyrum_lab::formatting::{list, millis};
 use keyrum_lab::scenario::Scenario;
-use keyrum_lab::scenario::effect::{ClockChange, Effect, LinkChange};
+use keyrum_lab::scenario::effect::{ClockChange, Effect, LinkChange, NodeChange, RegionChange};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::delivery::{DeliveryCheck, LinkState};
 use keyrum_lab::state_checks::due_work::{self, DueWorkCheck};
@@ -143,7 +143,12 @@ impl Run {
             .active_faults()
             .filter(|(_, injected)| injected.region == leader.region)
             .flat_map(|(_, injected)| &injected.effects)
-            .any(|effect| matches!(effect, Effect::HalfOpen(_) | Effect::ExpireCertificates(_)));
+            .any(|effect| {
+                matches!(
+                    effect,
+                    Effect::Node(_, NodeChange::HalfOpen) | Effect::Region(_, RegionChange::ExpireCertificates)
+                )
+            });
         if has_broken_connections || self.is_changing_membership(leader.region) || self.instability().is_some() {
             return BTreeSet::new();
         }
@@ -168,9 +173,9 @@ impl Run {
     /// Returns whether a fault changes the rate of a node's monotonic clock.
     pub(super) fn has_clock_rate_fault(&self, node: NodeLocation) -> bool {
         let is_node = |name| self.inventory.location_of(name) == node;
-        self.active_faults()
-            .flat_map(|(_, injected)| &injected.effects)
-            .any(|effect| matches!(effect, Effect::Clock(name, ClockChange::Rate(_)) if is_node(name)))
+        self.active_faults().flat_map(|(_, injected)| &injected.effects).any(
+            |effect| matches!(effect, Effect::Node(name, NodeChange::Clock(ClockChange::Rate(_))) if is_node(name)),
+        )
     }
 
     /// Runs the `delivery` check on the messages that the Region `from` sends to each other Region.

@@ -31,7 +31,9 @@ use keyrum_consensus::Role;
 use keyrum_control::supervisor::protocol::Corruption;
 use keyrum_lab::experiment::FaultWindow;
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::effect::{ClockChange, DiskChange, Effect, LinkChange, StopMode, StoreFiles, cut_links};
+use keyrum_lab::scenario::effect::{
+    ClockChange, DiskChange, Effect, LinkChange, NodeChange, RegionChange, StopMode, StoreFiles, cut_links,
+};
 use keyrum_lab::scenario::impairment::impaired_by;
 use keyrum_lab::scenario::{Direction, FaultPlan};
 use keyrum_lab::state_checks::Finding;
@@ -224,44 +226,16 @@ impl Run {
     }
 
     fn apply_effects(&mut self, number: usize) -> Result<(), String> {
-        let causing_fault = Some(number);
         for effect in self.injected[&number].effects.clone() {
             match effect {
                 // The links change together, at the end.
                 Effect::Link(_) => {}
-                // The node's existing connections to its peers stay open, but drop their data.
-                Effect::HalfOpen(node) => {
-                    let node = self.inventory.location_of(&node);
-                    for other in self.inventory.peers_of(node) {
-                        self.network.make_half_open(number, &node.host(), &other.host(), self.time.ms());
-                    }
-                }
+                Effect::Node(node, change) => self.change_node(self.inventory.location_of(&node), number, change)?,
+                Effect::Region(region, change) => self.change_region(self.inventory.index_of(&region), number, change),
                 Effect::Stop(nodes, how) => {
                     for node in &nodes {
                         self.stop(self.inventory.location_of(node), number, how)?;
                     }
-                }
-                Effect::Disk(node, change) => self.change_disk(self.inventory.location_of(&node), number, change)?,
-                Effect::Corrupt(node, Corruption::Flip, file) => {
-                    let files = StoreFiles::of_simulated_flip(file.as_deref()).ok_or(UNSUPPORTED)?;
-                    let node = self.inventory.location_of(&node);
-                    self.crash(node, number);
-                    self.flip_bit(node, number, files);
-                }
-                Effect::Corrupt(_, Corruption::Tear, _) => {
-                    return Err(UNSUPPORTED.to_owned());
-                }
-                Effect::DamageFiles(node, damage, files) => {
-                    self.damage_files(self.inventory.location_of(&node), number, damage, files)
-                }
-                // Only copy the disk now. `undo` puts the copy back, which loses all writes in between.
-                Effect::RestoreDisk(node) => {
-                    let copy = self.machine(self.inventory.location_of(&node)).disk.borrow().copy();
-                    self.injected_mut(number).disk_copy = Some(copy);
-                }
-                // A node that detects the empty disk must exit with an error that contains "no data".
-                Effect::EraseDisk(node) => {
-                    self.swap_disk(self.inventory.location_of(&node), number, SimDisk::new(), DamageKind::Wiped)
                 }
                 Effect::Api(fault) => {
                     let id = self.cluster_map.api_faults.inject(fault).map_err(|error| error.to_string())?;
@@ -274,39 +248,64 @@ impl Run {
                         key_stores.inject(number, &fault, only_store)?;
                     }
                 }
-                Effect::AdvanceClock(region, by_ms) => self.send_to_leader(
-                    self.inventory.index_of(&region),
-                    causing_fault,
-                    AdminAction::AdvanceClock { by_ms },
-                ),
-                // The script advances the clock itself, so there is nothing to do but to count it.
-                Effect::RecordClockAdvance(..) => self.effect_counts.add(number, 1),
-                Effect::AddMember(region) => {
-                    self.request_membership_change(self.inventory.index_of(&region), causing_fault, ChangeKind::Added)
-                }
-                Effect::RemoveMember(node) => {
-                    let node = self.inventory.location_of(&node);
-                    self.request_membership_change(node.region, causing_fault, ChangeKind::Removed(node));
-                }
-                Effect::Snapshot(node) => {
-                    self.send_to_node(self.inventory.location_of(&node), causing_fault, AdminAction::Snapshot)
-                }
-                Effect::Purge(node) => {
-                    self.send_to_node(self.inventory.location_of(&node), causing_fault, AdminAction::ForgetPast)
-                }
-                Effect::SecondStart(node) => self.start_second_process(self.inventory.location_of(&node), number),
-                Effect::RotateDomainKey(region) => {
-                    self.send_to_leader(self.inventory.index_of(&region), causing_fault, AdminAction::TurnDomainKey)
-                }
-                // `skew_clocks` applies these at each step of the main loop.
-                Effect::Clock(..) | Effect::AdvanceClocksAtEnd(_) => {}
-                // The certificates were issued in advance so that they expire at this moment.
-                Effect::ExpireCertificates(_) => {}
+                // `skew_clocks` applies this at a later step of the main loop.
+                Effect::AdvanceClocksAtEnd(_) => {}
             }
         }
 
         self.change_links(number);
         Ok(())
+    }
+
+    fn change_node(&mut self, node: NodeLocation, number: usize, change: NodeChange) -> Result<(), String> {
+        let causing_fault = Some(number);
+        match change {
+            // The node's existing connections to its peers stay open, but drop their data.
+            NodeChange::HalfOpen => {
+                for other in self.inventory.peers_of(node) {
+                    self.network.make_half_open(number, &node.host(), &other.host(), self.time.ms());
+                }
+            }
+            NodeChange::Disk(change) => self.change_disk(node, number, change)?,
+            NodeChange::Corrupt(Corruption::Flip, file) => {
+                let files = StoreFiles::of_simulated_flip(file.as_deref()).ok_or(UNSUPPORTED)?;
+                self.crash(node, number);
+                self.flip_bit(node, number, files);
+            }
+            NodeChange::Corrupt(Corruption::Tear, _) => return Err(UNSUPPORTED.to_owned()),
+            NodeChange::DamageFiles(damage, files) => self.damage_files(node, number, damage, files),
+            // Only copy the disk now. `undo` puts the copy back, which loses all writes in between.
+            NodeChange::RestoreDisk => {
+                let copy = self.machine(node).disk.borrow().copy();
+                self.injected_mut(number).disk_copy = Some(copy);
+            }
+            // A node that detects the empty disk must exit with an error that contains "no data".
+            NodeChange::EraseDisk => self.swap_disk(node, number, SimDisk::new(), DamageKind::Wiped),
+            NodeChange::RemoveMember => {
+                self.request_membership_change(node.region, causing_fault, ChangeKind::Removed(node))
+            }
+            NodeChange::Snapshot => self.send_to_node(node, causing_fault, AdminAction::Snapshot),
+            NodeChange::Purge => self.send_to_node(node, causing_fault, AdminAction::ForgetPast),
+            NodeChange::SecondStart => self.start_second_process(node, number),
+            // `skew_clocks` applies this at each step of the main loop.
+            NodeChange::Clock(_) => {}
+        }
+        Ok(())
+    }
+
+    fn change_region(&mut self, region: usize, number: usize, change: RegionChange) {
+        let causing_fault = Some(number);
+        match change {
+            RegionChange::AdvanceClock(by_ms) => {
+                self.send_to_leader(region, causing_fault, AdminAction::AdvanceClock { by_ms })
+            }
+            // The script advances the clock itself, so there is nothing to do but to count it.
+            RegionChange::RecordClockAdvance(_) => self.effect_counts.add(number, 1),
+            RegionChange::AddMember => self.request_membership_change(region, causing_fault, ChangeKind::Added),
+            RegionChange::RotateDomainKey => self.send_to_leader(region, causing_fault, AdminAction::TurnDomainKey),
+            // The certificates were issued in advance so that they expire at this moment.
+            RegionChange::ExpireCertificates => {}
+        }
     }
 
     /// Stops a node, at once or during a later sync.
@@ -397,11 +396,6 @@ impl Run {
     /// Ends one `Effect` of a fault. Returns what to add to the effect count, such as the responses that were
     /// replaced. That is 0 if it is counted elsewhere.
     fn undo(&mut self, number: usize, effect: &Effect) -> u64 {
-        // A node may have been removed since the fault began.
-        let members = self.inventory.all();
-        let inventory = self.inventory.clone();
-        let if_still_member = |node| Some(inventory.location_of(node)).filter(|node| members.contains(node));
-
         match effect {
             // This clears all links of the fault, so its other `Link` effects find nothing left to clear.
             Effect::Link(_) => {
@@ -417,44 +411,58 @@ impl Run {
             }),
             Effect::Service(..) => self.clear_in_service(number),
             Effect::KeyStore(..) => self.key_stores.as_ref().map_or(0, |stores| stores.clear(number)),
-            Effect::ExpireCertificates(region) => {
+            Effect::Region(region, RegionChange::ExpireCertificates) => {
                 let nodes = self.inventory.nodes_in(self.inventory.index_of(region));
                 let since_ms = self.injected[&number].since_ms;
                 self.certificates.as_ref().map_or(0, |certificates| certificates.renew(&nodes, since_ms))
             }
-            Effect::RestoreDisk(node) => {
+            Effect::Node(node, change) => self.undo_on_node(self.inventory.location_of(node), number, change),
+            // The node's restart ends this.
+            Effect::Stop(..) => 0,
+            // These leave nothing to undo.
+            Effect::AdvanceClocksAtEnd(_)
+            | Effect::Region(
+                _,
+                RegionChange::AdvanceClock(_)
+                | RegionChange::RecordClockAdvance(_)
+                | RegionChange::AddMember
+                | RegionChange::RotateDomainKey,
+            ) => 0,
+        }
+    }
+
+    /// Like [`Self::undo`], for the change of a node. That node may have been removed since the fault began.
+    fn undo_on_node(&mut self, node: NodeLocation, number: usize, change: &NodeChange) -> u64 {
+        let is_member = self.inventory.all().contains(&node);
+        match change {
+            NodeChange::RestoreDisk => {
                 let copy = self.injected_mut(number).disk_copy.take();
-                if let (Some(node), Some(copy)) = (if_still_member(node), copy) {
+                if is_member && let Some(copy) = copy {
                     self.swap_disk(node, number, copy, DamageKind::RolledBack);
                 }
-                0
             }
-            Effect::Disk(node, DiskChange::Slow(_) | DiskChange::Hung) => {
-                if_still_member(node).map_or(0, |node| self.end_slow_disk(node, number))
+            NodeChange::Disk(DiskChange::Slow(_) | DiskChange::Hung) => {
+                if is_member {
+                    return self.end_slow_disk(node, number);
+                }
             }
-            Effect::Clock(_, ClockChange::Offset(_) | ClockChange::Jump(_) | ClockChange::Drift(_)) => {
-                self.set_wall_clocks();
-                0
+            NodeChange::Clock(ClockChange::Offset(_) | ClockChange::Jump(_) | ClockChange::Drift(_)) => {
+                self.set_wall_clocks()
             }
             // The node's restart ends these.
-            Effect::Stop(..)
-            | Effect::Corrupt(..)
-            | Effect::EraseDisk(_)
-            | Effect::Disk(_, DiskChange::SyncFails(_) | DiskChange::Full(_) | DiskChange::ReadFails(_)) => 0,
+            NodeChange::Corrupt(..)
+            | NodeChange::EraseDisk
+            | NodeChange::Disk(DiskChange::SyncFails(_) | DiskChange::Full(_) | DiskChange::ReadFails(_)) => {}
             // These leave nothing to undo.
-            Effect::Clock(_, ClockChange::Rate(_))
-            | Effect::DamageFiles(..)
-            | Effect::HalfOpen(_)
-            | Effect::AdvanceClock(..)
-            | Effect::RecordClockAdvance(..)
-            | Effect::AdvanceClocksAtEnd(_)
-            | Effect::AddMember(_)
-            | Effect::RemoveMember(_)
-            | Effect::Snapshot(_)
-            | Effect::Purge(_)
-            | Effect::SecondStart(_)
-            | Effect::RotateDomainKey(_) => 0,
+            NodeChange::Clock(ClockChange::Rate(_))
+            | NodeChange::DamageFiles(..)
+            | NodeChange::HalfOpen
+            | NodeChange::RemoveMember
+            | NodeChange::Snapshot
+            | NodeChange::Purge
+            | NodeChange::SecondStart => {}
         }
+        0
     }
 
     /// Restarts the nodes that a fault brought down, or whose disk it made fail.

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use keyrum_consensus::{NodeStatus, Role};
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::effect::Effect;
+use keyrum_lab::scenario::effect::{Effect, RegionChange};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::log_size::{FollowerState, LogStatus};
 use keyrum_lab::state_checks::served::NodeProgress;
@@ -61,7 +61,7 @@ impl Run {
         self.active_faults()
             .filter(|(_, injected)| injected.region == region)
             .flat_map(|(_, injected)| &injected.effects)
-            .any(|effect| matches!(effect, Effect::ExpireCertificates(_)))
+            .any(|effect| matches!(effect, Effect::Region(_, RegionChange::ExpireCertificates)))
     }
 
     /// Returns why the scenario's Regions cannot be expected to keep a leader, if they cannot.

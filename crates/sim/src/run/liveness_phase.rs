@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use keyrum_consensus::{Ballot, NodeStatus, Role};
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::effect::Effect;
+use keyrum_lab::scenario::effect::{Effect, NodeChange};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::log_bytes::{LogBytesCheck, LogFiles};
 use keyrum_lab::state_checks::progress::{Delays, ProbeResult, ProgressCheck};
@@ -143,7 +143,9 @@ impl Run {
 
         let is_sound = |node: &&NodeLocation| {
             let affects_node = |effect: &Effect| match effect {
-                Effect::Clock(name, _) | Effect::HalfOpen(name) => self.inventory.location_of(name) == **node,
+                Effect::Node(name, NodeChange::Clock(_)) | Effect::Node(name, NodeChange::HalfOpen) => {
+                    self.inventory.location_of(name) == **node
+                }
                 _ => false,
             };
             let mut effects = self.active_faults().flat_map(|(_, injected)| &injected.effects);

@@ -19,7 +19,7 @@ use keyrum_control::clock::{ClockMove, advance_in_steps};
 use keyrum_control::fault_tolerance::check_region;
 use keyrum_control::propagation::settle_nodes;
 use keyrum_control::region_client::RegionClient;
-use keyrum_lab::scenario::effect::{Effect, node_faults};
+use keyrum_lab::scenario::effect::{Effect, NodeChange, node_faults};
 use keyrum_lab::scenario::{Event, FaultPlan, Origin};
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::script::{ControlReply, ControlRequest, ControlRequests};
@@ -64,7 +64,7 @@ pub(crate) struct AwaitedEvent {
 fn waits_for_effect(injected: &InjectedFault) -> bool {
     // A half-open connection acts only once it is used, which may take the script's next line, so waiting for it could
     // block the script forever.
-    let needs_traffic = |effect: &Effect| matches!(effect, Effect::HalfOpen(_));
+    let needs_traffic = |effect: &Effect| matches!(effect, Effect::Node(_, NodeChange::HalfOpen));
     !injected.fault.kind.has_duration() && !injected.effects.iter().any(needs_traffic)
 }
 

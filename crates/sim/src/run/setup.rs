@@ -14,7 +14,7 @@ use keyrum_control::provision::Provision;
 use keyrum_endpoint::ProxyTarget;
 use keyrum_lab::formatting::millis;
 use keyrum_lab::left_behind;
-use keyrum_lab::scenario::effect::{ClockChange, Effect};
+use keyrum_lab::scenario::effect::{ClockChange, Effect, NodeChange, RegionChange};
 use keyrum_lab::scenario::{ExecutionMode, FaultPlan, Origin, RANDOM_FROM_MS, Scenario, standard_plan};
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::seeded_rng::SeededRng;
@@ -331,7 +331,7 @@ impl RunSetup<'_> {
         let mut expiries = BTreeSet::new();
         for (_, fault) in self.selected_faults(plan) {
             for effect in self.planned_effects(fault, &cluster.inventory) {
-                if let Effect::ExpireCertificates(region) = effect {
+                if let Effect::Region(region, RegionChange::ExpireCertificates) = effect {
                     expiries.insert((cluster.inventory.index_of(&region), millis(fault.at)));
                 }
             }
@@ -360,7 +360,7 @@ impl RunSetup<'_> {
         plan.iter()
             .chain(script.iter().flat_map(|script| script.faults()))
             .flat_map(|fault| self.planned_effects(fault, &cluster.inventory))
-            .any(|effect| matches!(effect, Effect::Clock(_, change) if matches(&change)))
+            .any(|effect| matches!(effect, Effect::Node(_, NodeChange::Clock(change)) if matches(&change)))
     }
 
     fn start_machines(&self, cluster: &ClusterContext, plan: &[FaultPlan]) -> (Hosts, Vec<Rc<Machine>>) {

@@ -15,7 +15,7 @@ use keyrum_peers::faults::PartitionShape;
 
 use super::{FaultTable, Syntax, Unsynced};
 use crate::formatting::millis;
-use crate::scenario::effect::{ClockChange, DiskChange, FileDamage, LinkChange, StopMode};
+use crate::scenario::effect::{ClockChange, DiskChange, FileDamage, LinkChange, NodeChange, RegionChange, StopMode};
 use crate::scenario::fault_names::CUT;
 use crate::scenario::fault_plan::{Action, Answer, NodeOrder, Traffic, Word};
 use crate::scenario::fault_targets::{End, FarEnd, Targets};
@@ -82,8 +82,8 @@ impl FaultTable {
                 Action::Links { change: LinkChange::Cut, direction, traffic: Traffic::Clients(self.client) }
             }
             Kind::Stall => Action::Stall,
-            Kind::HalfOpen => Action::HalfOpen,
-            Kind::CertificatesEnd => Action::ExpireCertificates,
+            Kind::HalfOpen => Action::Node(NodeChange::HalfOpen),
+            Kind::CertificatesEnd => Action::Region(RegionChange::ExpireCertificates),
             Kind::Away => Action::Away(self.advance_ms()),
             Kind::Outage => Action::Outage { mode: OutageMode::Unavailable, kms_only: false },
             Kind::Answer => Action::Answer(Answer {
@@ -104,28 +104,28 @@ impl FaultTable {
             Kind::Pause => Action::Stop(StopMode::Pause),
             Kind::LostWrites => Action::Stop(StopMode::PowerLoss { is_torn: false, after_syncs: Some(after_syncs) }),
             Kind::TornWrites => Action::Stop(StopMode::PowerLoss { is_torn: true, after_syncs: Some(after_syncs) }),
-            Kind::SyncFails => Action::Disk(DiskChange::SyncFails(after_syncs)),
-            Kind::DiskFull => Action::Disk(DiskChange::Full(0)),
-            Kind::ReadFails => Action::Disk(DiskChange::ReadFails(0)),
-            Kind::SlowDisk => Action::Disk(DiskChange::Slow(latency_ms)),
-            Kind::HungDisk => Action::Disk(DiskChange::Hung),
-            Kind::BitFlip => Action::Corrupt(Corruption::Flip, None),
-            Kind::Tear => Action::Corrupt(Corruption::Tear, None),
-            Kind::FilesDeleted => Action::DamageFiles(FileDamage::Delete, self.file),
-            Kind::BitRot => Action::DamageFiles(FileDamage::FlipBit, self.file),
-            Kind::OldDisk => Action::RestoreDisk,
-            Kind::LostDisk => Action::EraseDisk,
-            Kind::ClockOff => Action::Clock(ClockChange::Offset(offset_ms)),
-            Kind::ClockJump => Action::Clock(ClockChange::Jump(offset_ms)),
-            Kind::ClockDrift => Action::Clock(ClockChange::Drift(offset_ms)),
-            Kind::ClockRate => Action::Clock(ClockChange::Rate(self.speed.unwrap_or(1.0))),
-            Kind::TimePasses => Action::AdvanceClock(self.advance_ms()),
-            Kind::MemberAdded => Action::AddMember,
-            Kind::MemberRemoved => Action::RemoveMember,
-            Kind::SnapshotNow => Action::Snapshot,
-            Kind::PurgeNow => Action::Purge,
-            Kind::SecondStart => Action::SecondStart,
-            Kind::DomainKeyTurns => Action::RotateDomainKey,
+            Kind::SyncFails => Action::Node(NodeChange::Disk(DiskChange::SyncFails(after_syncs))),
+            Kind::DiskFull => Action::Node(NodeChange::Disk(DiskChange::Full(0))),
+            Kind::ReadFails => Action::Node(NodeChange::Disk(DiskChange::ReadFails(0))),
+            Kind::SlowDisk => Action::Node(NodeChange::Disk(DiskChange::Slow(latency_ms))),
+            Kind::HungDisk => Action::Node(NodeChange::Disk(DiskChange::Hung)),
+            Kind::BitFlip => Action::Node(NodeChange::Corrupt(Corruption::Flip, None)),
+            Kind::Tear => Action::Node(NodeChange::Corrupt(Corruption::Tear, None)),
+            Kind::FilesDeleted => Action::Node(NodeChange::DamageFiles(FileDamage::Delete, self.file)),
+            Kind::BitRot => Action::Node(NodeChange::DamageFiles(FileDamage::FlipBit, self.file)),
+            Kind::OldDisk => Action::Node(NodeChange::RestoreDisk),
+            Kind::LostDisk => Action::Node(NodeChange::EraseDisk),
+            Kind::ClockOff => Action::Node(NodeChange::Clock(ClockChange::Offset(offset_ms))),
+            Kind::ClockJump => Action::Node(NodeChange::Clock(ClockChange::Jump(offset_ms))),
+            Kind::ClockDrift => Action::Node(NodeChange::Clock(ClockChange::Drift(offset_ms))),
+            Kind::ClockRate => Action::Node(NodeChange::Clock(ClockChange::Rate(self.speed.unwrap_or(1.0)))),
+            Kind::TimePasses => Action::Region(RegionChange::AdvanceClock(self.advance_ms())),
+            Kind::MemberAdded => Action::Region(RegionChange::AddMember),
+            Kind::MemberRemoved => Action::Node(NodeChange::RemoveMember),
+            Kind::SnapshotNow => Action::Node(NodeChange::Snapshot),
+            Kind::PurgeNow => Action::Node(NodeChange::Purge),
+            Kind::SecondStart => Action::Node(NodeChange::SecondStart),
+            Kind::DomainKeyTurns => Action::Region(RegionChange::RotateDomainKey),
         }
     }
 

@@ -8,7 +8,7 @@
 
 use std::sync::atomic::Ordering;
 
-use keyrum_lab::scenario::effect::{DiskChange, Effect};
+use keyrum_lab::scenario::effect::{DiskChange, Effect, NodeChange};
 use keyrum_runtime::SimulatedDiskLatency;
 
 use crate::cluster::NodeLocation;
@@ -54,8 +54,8 @@ impl Run {
         for (number, injected) in self.active_faults() {
             for effect in &injected.effects {
                 let (name, latency_ms) = match effect {
-                    Effect::Disk(name, DiskChange::Slow(ms)) => (name, *ms),
-                    Effect::Disk(name, DiskChange::Hung) => (name, SimulatedDiskLatency::HUNG_MS),
+                    Effect::Node(name, NodeChange::Disk(DiskChange::Slow(ms))) => (name, *ms),
+                    Effect::Node(name, NodeChange::Disk(DiskChange::Hung)) => (name, SimulatedDiskLatency::HUNG_MS),
                     _ => continue,
                 };
                 if self.inventory.location_of(name) == node && number != fault_number {
