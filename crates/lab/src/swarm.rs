@@ -12,7 +12,7 @@
 //! input: the draw cannot depend on a mechanism that is switched off, or on a planted bug.
 //!
 //! Trade-off: most seeds have at most five nodes and last under 20 seconds, because small runs find more bugs per CPU
-//! second. The mixed run in `scenario::planner` covers large clusters under sustained load.
+//! second. The [mixed run](crate::scenario::MixedRun) covers large clusters under sustained load.
 
 mod clients;
 mod fault;

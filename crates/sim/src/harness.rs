@@ -17,7 +17,7 @@ use keyrum_lab::experiment::Experiment;
 use keyrum_lab::scenario::{ExecutionMode, Scenario};
 use keyrum_state::State;
 
-use crate::{SimOptions, record};
+use crate::{ScenarioSource, SimOptions, record};
 
 /// A test's function for an `inspect` line. If it panics, that line fails with the panic's message.
 pub type Inspection = Rc<dyn Fn(&Nodes)>;
@@ -51,7 +51,7 @@ impl SimOptions {
     pub fn scenario(seed: u64, text: &str) -> Self {
         let scenario = Scenario::parse(Path::new("scenario"), text, ExecutionMode::Simulation)
             .unwrap_or_else(|error| panic!("{error}"));
-        Self { minutes: scenario.minutes(), scenario: Some(("scenario".to_owned(), scenario)), ..Self::new(seed) }
+        Self::new(seed, scenario, ScenarioSource::File("scenario".to_owned()))
     }
 
     /// Supplies the function for the script's lines `inspect NAME`.

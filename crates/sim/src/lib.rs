@@ -51,14 +51,14 @@ mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::path::Path;
 use std::sync::Arc;
 
 use keyrum_control::provision::Provision;
 use keyrum_lab::measure::Metric;
-use keyrum_lab::scenario::Scenario;
+use keyrum_lab::scenario::{ExecutionMode, MixedRun, Scenario, ScenarioError};
 use keyrum_lab::swarm::Swarm;
 use keyrum_lab::workload::Workload;
-use keyrum_node::deployment::Deployment;
 use keyrum_types::{Mechanism, NodeId, RpcTopic};
 
 use crate::plant::PlantedBug;
@@ -104,19 +104,12 @@ fn client_host(client: usize) -> String {
 pub struct SimOptions {
     /// The seed, which determines everything that happens in the run.
     pub seed: u64,
-    /// How long faults are injected, in simulated minutes. Fractions are allowed; without a scenario, the minimum is
-    /// 0.25. Startup and healing add a few seconds.
+    /// The scenario, which supplies the run's topology, faults and workloads.
+    pub scenario: Scenario,
+    /// Where the scenario comes from.
+    pub source: ScenarioSource,
+    /// How long faults are injected, in simulated minutes. It starts as the scenario's value.
     pub minutes: f64,
-    /// The number of Regions, from 1 to 3. With more than one, the run also uses multi-Region keys.
-    pub regions: usize,
-    /// The number of initial nodes in each Region, from 1 to 5.
-    pub nodes: NodeId,
-    /// The scenario that supplies the run's topology, faults and workloads, with its file name for the replay command.
-    pub scenario: Option<(String, Scenario)>,
-    /// Set only in a [swarm run](Self::swarm), whose whole scenario is drawn from the seed: the choices that were made.
-    pub swarm: Option<BTreeMap<String, String>>,
-    /// The deployment of a run without a scenario. If it names Regions, they replace `regions`.
-    pub deployment: Deployment,
     /// The installer of the deployment's seed files and identities, which is required if it has any.
     pub provision: Option<Arc<dyn Provision>>,
     /// The writer that receives the trace.
@@ -131,7 +124,7 @@ pub struct SimOptions {
     /// The numbers of the planned faults to inject, or `None` for all of them. A run with a subset of its plan skips
     /// the check that it exercised enough of the system.
     pub faults: Option<BTreeSet<usize>>,
-    /// Workloads to run in addition to those of the scenario, or to the standard ones.
+    /// Workloads to run in addition to those of the scenario.
     pub workloads: Vec<Workload>,
     /// Whether the verdict includes the run's measurements. Such a run uses the settings of real nodes.
     pub measure: bool,
@@ -143,23 +136,37 @@ pub struct SimOptions {
     pub inspections: BTreeMap<String, Inspection>,
 }
 
+/// The origin of a run's scenario, which the command that replays the run must name.
+#[derive(Debug, Clone)]
+pub enum ScenarioSource {
+    /// A file or a built-in experiment with this name.
+    File(String),
+    /// The seed has drawn the whole scenario, and made these choices.
+    Swarm(BTreeMap<String, String>),
+    /// The seed has drawn the faults of a mixed run.
+    Mixed(Box<MixedRun>),
+}
+
 impl SimOptions {
     /// Returns the options for the scenario that this seed draws.
     pub fn swarm(seed: u64) -> Self {
         let Swarm { text, choices } = Swarm::draw(seed);
-        Self { swarm: Some(choices), ..Self::scenario(seed, &text) }
+        Self { source: ScenarioSource::Swarm(choices), ..Self::scenario(seed, &text) }
     }
 
-    /// Returns the options for one simulated minute of three Regions, without a trace.
-    pub fn new(seed: u64) -> Self {
+    /// Returns the options for a seed's mixed run. Fails if its deployment does not suit a scenario.
+    pub fn mixed(seed: u64, mixed: MixedRun) -> Result<Self, ScenarioError> {
+        let scenario = Scenario::parse(Path::new("the mixed run"), &mixed.draw(seed), ExecutionMode::Simulation)?;
+        Ok(Self::new(seed, scenario, ScenarioSource::Mixed(Box::new(mixed))))
+    }
+
+    /// Returns the options that run a scenario as it is, without a trace.
+    pub fn new(seed: u64, scenario: Scenario, source: ScenarioSource) -> Self {
         Self {
             seed,
-            minutes: 1.0,
-            regions: REGIONS_MAX,
-            nodes: DEFAULT_NODES,
-            scenario: None,
-            swarm: None,
-            deployment: Deployment::default(),
+            minutes: scenario.minutes(),
+            scenario,
+            source,
             provision: None,
             trace: None,
             without: BTreeSet::new(),

@@ -92,8 +92,8 @@ pub(crate) struct ClusterContext {
     pub(crate) tuning: Tuning,
     /// Raft's timeouts.
     pub(crate) timing: Timing,
-    /// The TOML file that describes the run, if it has one. It supplies the nodes' other settings.
-    pub(crate) scenario: Option<Rc<Scenario>>,
+    /// The scenario whose latencies the links have. They have none while the deployment is installed.
+    pub(crate) latencies_of: Option<Rc<Scenario>>,
     /// The cluster's Regions, settings, and initial identities and keys.
     pub(crate) deployment: Rc<Deployment>,
     pub(crate) time: SimTime,

@@ -3,8 +3,7 @@
 //! A `Run` holds all state of one simulation. It advances simulated time in *steps* of 2 ms. After each step it checks
 //! the *invariants*, which are rules about the nodes' internal state, such as that no vote goes back.
 //!
-//! The [crate documentation](crate) defines the other terms. Without a scenario, the seed draws the faults. A run has
-//! three phases:
+//! The [crate documentation](crate) defines the other terms. A run has three phases:
 //!
 //! 1. In the *fault phase*, clients send requests while the faults are injected and cleared.
 //! 2. All faults are cleared, and the cluster must *heal*, which means recover fully.
@@ -36,6 +35,7 @@ mod recording;
 mod script;
 mod seeding;
 mod setup;
+mod situation;
 mod stress;
 mod triggers;
 
@@ -122,8 +122,7 @@ pub(crate) enum FaultAction {
 pub(crate) struct Run {
     // The simulated world.
     pub(crate) seed: u64,
-    /// The scenario, or `None` for the standard faults and workloads.
-    pub(crate) scenario: Option<Scenario>,
+    pub(crate) scenario: Scenario,
     /// Runs the tasks of the simulated hosts, one step at a time.
     pub(crate) hosts: Hosts,
     pub(crate) time: SimTime,
@@ -273,7 +272,7 @@ impl Run {
     /// Injects and clears faults until the fault phase is over.
     fn run_fault_phase(&mut self) -> Result<(), Finding> {
         // If a mechanism is off, a script or a question continues, to show what a violated invariant means for clients.
-        let has_question = self.scenario.as_ref().is_some_and(|scenario| scenario.question.is_some());
+        let has_question = self.scenario.question.is_some();
         let outlasts_violations = (self.script.is_some() || has_question) && !self.switched_off.is_empty();
 
         while !self.is_fault_phase_over() {

@@ -35,22 +35,17 @@ pub(crate) struct Tuning {
 
 impl Tuning {
     /// Returns the scenario's settings, completed by the seed's choices or, if the run `measures`, by the defaults.
-    pub(crate) fn choose(
-        rng: &mut SeededRng,
-        scenario: Option<&Scenario>,
-        workloads: &[Workload],
-        measures: bool,
-    ) -> Self {
+    pub(crate) fn choose(rng: &mut SeededRng, scenario: &Scenario, workloads: &[Workload], measures: bool) -> Self {
         // Both are drawn even if they are not used, so the later draws from `rng` do not depend on the settings.
         let drawn_snapshot_every = rng.pick(&[20, 50, 150, 500, 2_000]);
         // The factor 1 is listed twice, so that half of the seeds keep the normal pace.
         let drawn_pause_factor = rng.pick(&[1, 1, 3, 8]);
 
-        let scenario_snapshot_every = scenario.and_then(|scenario| scenario.topology.snapshot_every());
+        let scenario_snapshot_every = scenario.topology.snapshot_every();
         let mut tuning = Self {
             snapshot_every: scenario_snapshot_every.unwrap_or(DEFAULT_SNAPSHOT_ENTRIES),
             pause_factor: 1,
-            limits: scenario.map_or_default(Scenario::limits),
+            limits: scenario.limits(),
             randomized: BTreeMap::new(),
             measures,
         };
@@ -61,7 +56,7 @@ impl Tuning {
         }
 
         // One factor applies to all paced workloads, so a `pause` in any workload of the scenario turns it off.
-        let sets_pause = scenario.into_iter().flat_map(Scenario::workload_tables).any(|table| table.pause.is_some());
+        let sets_pause = scenario.workload_tables().any(|table| table.pause.is_some());
         let is_paced = |workload: &Workload| matches!(workload.kind, WorkloadKind::Sessions | WorkloadKind::Families);
         if !measures && !sets_pause && workloads.iter().any(is_paced) {
             tuning.pause_factor = drawn_pause_factor;

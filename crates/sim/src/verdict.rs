@@ -49,7 +49,7 @@ pub struct Verdict {
     /// The `NAME=VALUE` settings that overrode those of the scenario file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<String>,
-    /// The command-line flags that configured the cluster, such as `--enforce-iam`, if the run had no scenario.
+    /// The command-line flags that configured the cluster, such as `--enforce-iam`, in a mixed run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deployment: Vec<String>,
     /// A description of each planned fault. A fault's number is its index in this list.
@@ -104,6 +104,11 @@ impl Verdict {
         self.status == Status::Passed
     }
 
+    /// Returns whether this was a mixed run.
+    pub(crate) fn is_mixed_run(&self) -> bool {
+        self.scenario.is_none() && !self.swarm
+    }
+
     /// Returns the exit code of the run's status.
     pub fn exit_code(&self) -> u8 {
         self.status.exit_code()
@@ -133,7 +138,7 @@ impl Verdict {
         };
 
         // Add the options that differ from their defaults.
-        if self.scenario.is_none() && !self.swarm && self.nodes != DEFAULT_NODES {
+        if self.is_mixed_run() && self.nodes != DEFAULT_NODES {
             command += &format!(" --nodes {}", self.nodes);
         }
         for flag in &self.deployment {
@@ -145,8 +150,8 @@ impl Verdict {
         for mechanism in self.without.keys() {
             command += &format!(" --without {mechanism}");
         }
-        // If the drawn scenario leaves a mechanism unexercised, `keyrum lab sim` discards it and simulates the seed
-        // without a scenario. `--swarm` prevents that.
+        // If the drawn scenario leaves a mechanism unexercised, `keyrum lab sim` discards it and simulates the seed's
+        // mixed run. `--swarm` prevents that.
         if self.swarm && !self.unexercised_mechanisms().is_empty() {
             command += " --swarm";
         }
@@ -154,7 +159,7 @@ impl Verdict {
             command += &format!(" --faults {}", format_fault_numbers(faults));
         }
         // A scenario names its own disaster.
-        if let Some(disaster) = self.disaster.filter(|_| !self.swarm && self.scenario.is_none()) {
+        if let Some(disaster) = self.disaster.filter(|_| self.is_mixed_run()) {
             command += &format!(" --disaster {disaster}");
         }
         if self.measurements.is_some() {

@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use keyrum_lab::catalog;
 use keyrum_lab::measure::Metric;
 use keyrum_lab::outputs::Outputs;
+use keyrum_lab::scenario::MINUTES_MAX;
 use keyrum_lab::scenario::Override;
 use keyrum_lab::summary::Detail;
 use keyrum_lab::sweep::Axis;
@@ -416,9 +417,6 @@ fn require_mechanism(flag: clap::Arg) -> clap::Arg {
         _ => flag,
     }
 }
-
-/// The maximum length of a simulation in simulated minutes: 60 days, which already takes days to run.
-const MINUTES_MAX: f64 = 86_400.0;
 
 /// Returns the parser for a scenario's name or path. It prefixes `./` to a path that starts with a dash, so that a printed
 /// replay command does not pass the path as a flag.

@@ -111,16 +111,16 @@ enum BandKind {
 }
 
 /// Returns the kinds of message to record for the diagram of one run. Those of the mechanisms that it lacks are among them.
-pub fn diagram_topics(scenario: Option<&Scenario>, without: &BTreeSet<Mechanism>) -> Vec<RpcTopic> {
+pub fn diagram_topics(scenario: &Scenario, without: &BTreeSet<Mechanism>) -> Vec<RpcTopic> {
     let mut topics = vec![RpcTopic::PreVote, RpcTopic::Vote];
     // A workload makes so many calls that the diagram omits their messages.
-    if let Some(scripted) = scenario.filter(|scenario| scenario.script().is_some()) {
+    if scenario.script().is_some() {
         topics.extend([RpcTopic::Entries, RpcTopic::Proposal, RpcTopic::Delivery]);
         // The couriers between Regions read so often that their checks would bury the messages that they deliver.
-        topics.extend((scripted.topology.regions().len() == 1).then_some(RpcTopic::LeadershipCheck));
+        topics.extend((scenario.topology.regions().len() == 1).then_some(RpcTopic::LeadershipCheck));
     }
 
-    let without = without | &scenario.map_or_default(Scenario::without);
+    let without = without | &scenario.without();
     topics.extend(without.into_iter().flat_map(|mechanism| profile(mechanism).topics));
     topics
 }

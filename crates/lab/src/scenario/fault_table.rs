@@ -206,6 +206,22 @@ impl FaultTable {
         all.into_iter().filter_map(|(setting, value)| Some((setting, value?))).collect()
     }
 
+    /// Returns a table that the planner has drawn, as the text of a scenario file.
+    pub(super) fn to_toml(&self) -> String {
+        let quoted = |text: &str| format!("{text:?}");
+        let mut fields =
+            vec![("kind".to_owned(), quoted(&self.name)), ("at".to_owned(), quoted(&compact_duration(self.at)))];
+        fields.extend(self.region.as_deref().map(|region| ("region".to_owned(), quoted(region))));
+        fields.extend(self.when.map(|event| ("when".to_owned(), quoted(event.name()))));
+        for (setting, value) in self.specified_settings() {
+            let is_text = value.parse::<f64>().is_err() && value.parse::<bool>().is_err();
+            fields.push((setting.to_string(), if is_text { quoted(&value) } else { value }));
+        }
+
+        let lines = String::from_iter(fields.iter().map(|(name, value)| format!("{name} = {value}\n")));
+        format!("\n[[fault]]\n{lines}random = true\n")
+    }
+
     /// Checks that the fault has all settings that its kind requires, no others than it accepts, and valid values.
     pub(super) fn check_settings(&self) -> Result<(), String> {
         let kind = self.kind;

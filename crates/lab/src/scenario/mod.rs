@@ -82,7 +82,7 @@ pub use keyrum_peers::faults::{Direction, Rate};
 pub use limits::NodeLimits;
 pub use liveness::LivenessPhase;
 pub use overrides::Override;
-pub use planner::{RANDOM_FROM_MS, standard_plan};
+pub use planner::{MixedRun, RANDOM_FROM_MS};
 pub use question::Question;
 pub use random::Random;
 pub(crate) use recorded_fault::RecordedFault;
@@ -90,8 +90,11 @@ pub use topology::{NODES_MAX, REGIONS_MAX, Topology};
 use without::Without;
 pub use workloads::{ReadersTable, WorkloadTable};
 
+/// The longest run, in minutes: 60 days, which already take days to simulate.
+pub const MINUTES_MAX: f64 = 86_400.0;
+
 /// The allowed duration of a run, in minutes.
-const MINUTES: std::ops::RangeInclusive<f64> = 0.05..=1_440.0;
+const MINUTES: std::ops::RangeInclusive<f64> = 0.05..=MINUTES_MAX;
 
 /// A scenario describes one experiment: the cluster, the clients, the faults and the expected results.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -102,7 +105,7 @@ pub struct Scenario {
     /// A description of the experiment for readers of the report.
     #[serde(default)]
     pub about: String,
-    /// The length of the period in which faults are injected, in minutes from 0.05 to 1440. `keyrum lab sim` counts
+    /// The length of the period in which faults are injected, in minutes from 0.05 to 86400. `keyrum lab sim` counts
     /// simulated minutes. A run with a script lasts as long as the script, and this field limits only its random
     /// faults.
     #[serde(default = "one")]

@@ -2,7 +2,9 @@
 //!
 //! A seed fixes the plan. Random faults come in *streams*, such as the crashes and partitions of one Region. Each
 //! stream has its own random number generator, so that omitting one fault changes no other. The simulator relies on
-//! this when it shrinks a failing run. A *mixed run* is a simulation without a scenario, and has the *standard plan*.
+//! this when it shrinks a failing run.
+
+mod mixed;
 
 use std::time::Duration;
 
@@ -10,10 +12,11 @@ use keyrum_peers::faults::{Direction, Rate};
 use keyrum_types::NodeId;
 
 use super::fault_table::{FaultTable, Offset, Unsynced};
-use super::{Event, ExecutionMode, FaultKind, FaultPlan, NodeChoice, Origin, Scenario, Setting, StoreFault};
+use super::{Event, ExecutionMode, FaultKind, FaultPlan, NodeChoice, Origin, Scenario, Setting};
 use crate::formatting::millis;
 use crate::seeded_rng::SeededRng;
-use crate::state_checks::served;
+
+pub use mixed::MixedRun;
 
 /// The earliest start of a random fault, so that clients first use a healthy cluster.
 pub const RANDOM_FROM_MS: u64 = 3_000;
@@ -22,33 +25,11 @@ pub const RANDOM_FROM_MS: u64 = 3_000;
 /// second.
 const SCRIPT_FIRST_FAULT_MS: u64 = 250;
 
-/// The index of the first Region.
-const FIRST_REGION: usize = 0;
-
 /// The duration argument for a kind of fault that is instantaneous.
 const NO_DURATION: u64 = 0;
 
 /// The events of a stream whose faults start at fixed times.
 const NO_EVENTS: &[Event] = &[];
-
-/// The kinds of a mixed run's faults within a Region, with their weights.
-const WITHIN_REGION_KINDS: [(FaultKind, usize); 11] = [
-    (FaultKind::Crash, 11),
-    (FaultKind::Blackout, 3),
-    (FaultKind::SyncFails, 4),
-    (FaultKind::DiskFull, 2),
-    (FaultKind::Isolate, 5),
-    (FaultKind::OneWay, 4),
-    (FaultKind::CutPair, 5),
-    (FaultKind::Stall, 4),
-    (FaultKind::Slow, 4),
-    (FaultKind::CutClient, 4),
-    (FaultKind::ClockOff, 4),
-];
-
-/// The kinds of a mixed run's faults between Regions, with their weights.
-const BETWEEN_REGIONS_KINDS: [(FaultKind, usize); 4] =
-    [(FaultKind::Sever, 8), (FaultKind::CutCourier, 5), (FaultKind::Delay, 3), (FaultKind::Distant, 4)];
 
 impl Scenario {
     /// Returns the scenario's `[[fault]]` tables, and the random faults that end within `duration`, ordered by time.
@@ -85,83 +66,6 @@ impl Scenario {
         }
         planner.faults
     }
-}
-
-/// Returns the plan of a simulation without a scenario.
-///
-/// Some faults are guaranteed for every seed, so that no run passes for lack of faults. Each Region's leader crashes,
-/// the first Region's leader is isolated, and a domain key is rotated. The Regions are also partitioned during a
-/// primary Region change and during the rotation of a multi-Region key.
-pub fn standard_plan(
-    seed: u64,
-    regions: Vec<String>,
-    nodes: NodeId,
-    until_ms: u64,
-    has_stores: bool,
-) -> Vec<FaultPlan> {
-    let region_count = regions.len();
-    let mut planner = Planner::new(seed, ExecutionMode::Simulation, regions, nodes, until_ms);
-    // Repeats each supported kind by its weight, so that a uniform pick from the result is weighted.
-    let weighted = |kinds: &[(FaultKind, usize)]| -> Vec<FaultKind> {
-        let is_supported = |(kind, _): &&(FaultKind, usize)| kind.nodes_required() <= nodes;
-        kinds.iter().filter(is_supported).flat_map(|(kind, weight)| [*kind].repeat(*weight)).collect()
-    };
-
-    let rng = &mut SeededRng::new(seed, "certain faults");
-    for region in 0..region_count {
-        // Use a lower rate with several Regions. If all of them always had faults, they would never exchange messages.
-        let within_region_per_minute = if region_count == 1 { 13.0 } else { 7.0 };
-        // Each stream is a name, the kinds to draw from, and the mean number of faults per minute.
-        let mut streams = vec![
-            ("random", weighted(&WITHIN_REGION_KINDS), within_region_per_minute),
-            ("domain key", vec![FaultKind::DomainKeyTurns], 6.0),
-        ];
-        if region_count > 1 {
-            streams.extend([
-                ("cross-Region", weighted(&BETWEEN_REGIONS_KINDS), 5.0),
-                ("clock", vec![FaultKind::TimePasses], 6.0),
-            ]);
-        }
-        for (name, kinds, per_minute) in streams {
-            planner.add_stream(name, region, &kinds, per_minute, NO_EVENTS);
-        }
-
-        // The guaranteed faults: each Region's domain key is rotated and its leader crashes, and the first Region's
-        // leader is isolated.
-        planner.add(RANDOM_FROM_MS, planner.default_fault(FaultKind::DomainKeyTurns, region, NO_DURATION));
-        for kind in [FaultKind::Crash, FaultKind::Isolate]
-            .into_iter()
-            .filter(|kind| *kind == FaultKind::Crash || (region == FIRST_REGION && nodes > 1))
-        {
-            let mut fault = planner.default_fault(kind, region, rng.between(3_000, 5_000));
-            fault.unsynced = (kind == FaultKind::Crash).then(|| rng.pick(&[Unsynced::Kept, Unsynced::Torn]));
-            // The fault lasts up to 5 s, and must end before `until_ms`.
-            let latest_start_ms = until_ms - 5_001;
-            planner.add(rng.between(RANDOM_FROM_MS + 500, latest_start_ms), fault);
-        }
-    }
-
-    // The guaranteed partitions between Regions. Each waits for its event, and then targets the event's Region.
-    for event in [Event::PrimaryMoves, Event::FamilyRotates].into_iter().filter(|_| region_count > 1) {
-        let mut fault = planner.default_fault(FaultKind::Sever, FIRST_REGION, rng.between(2_500, 4_000));
-        fault.region = None;
-        fault.when = Some(event);
-        planner.add(RANDOM_FROM_MS + rng.below(3_000), fault);
-    }
-
-    if has_stores {
-        let kinds = StoreFault::ALL.map(FaultKind::Store);
-        let per_minute = 10.0;
-        planner.add_stream("key store", FIRST_REGION, &kinds, per_minute, NO_EVENTS);
-    }
-
-    // Every fourth seed ends with a slow failover.
-    if seed % 4 == 3 && nodes >= 3 {
-        planner.add_slow_failover(rng);
-    }
-
-    planner.faults.sort_by_key(|fault| fault.at);
-    planner.faults.iter().map(FaultTable::to_plan).collect()
 }
 
 /// Draws the random faults of one run, each as the table that a scenario file could list.
@@ -272,33 +176,6 @@ impl Planner {
         }
     }
 
-    /// Crashes the first Region's leader after all other faults, while a follower is slow. The leader stays down for
-    /// longer than the `served` check allows a connected quorum to go without serving requests. Random faults are too
-    /// short and too frequent to leave one quorum connected for that long.
-    fn add_slow_failover(&mut self, rng: &mut SeededRng) {
-        let delay_ms = rng.pick(&[200, 400, 600]);
-        let (kind, latency_ms) =
-            if rng.percent(70) { (FaultKind::SlowDisk, delay_ms) } else { (FaultKind::Slow, delay_ms / 2) };
-
-        let slow_at_ms = self.until_ms + 2_000;
-        let crash_after_ms = rng.between(500, 1_500);
-        let down_ms = served::limit_ms(delay_ms) + 500;
-        let slow = FaultTable {
-            node: Some(NodeChoice::FOLLOWER),
-            latency: Some(Duration::from_millis(latency_ms)),
-            ..self.default_fault(kind, FIRST_REGION, crash_after_ms + down_ms)
-        };
-        let unsynced = Some(rng.pick(&[Unsynced::Kept, Unsynced::Torn]));
-
-        // These two faults start after the usual end, so remove the limit that `add` enforces.
-        self.until_ms = u64::MAX;
-        self.add(slow_at_ms, slow);
-        self.add(
-            slow_at_ms + crash_after_ms,
-            FaultTable { unsynced, ..self.default_fault(FaultKind::Crash, FIRST_REGION, down_ms) },
-        );
-    }
-
     /// Returns a fault of this kind with random settings. A value that is listed twice is twice as likely.
     fn random_fault(&self, rng: &mut SeededRng, kind: FaultKind, region: usize) -> FaultTable {
         let duration_ms = random_duration_ms(rng, kind);
@@ -377,39 +254,8 @@ fn random_duration_ms(rng: &mut SeededRng, kind: FaultKind) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
-    use crate::scenario::{ParsedFault, REGIONS};
-
-    fn standard(seed: u64, regions: usize) -> Vec<FaultPlan> {
-        let names = REGIONS[..regions].iter().map(|name| (*name).to_owned());
-        let nodes = 3;
-        let until_ms = 30_000;
-        let has_stores = false;
-        standard_plan(seed, names.collect(), nodes, until_ms, has_stores)
-    }
-
-    /// Catches a plan that its seed does not determine, that lacks a guaranteed fault or a kind, or whose faults end
-    /// too late.
-    #[test]
-    fn a_standard_plan_has_its_guaranteed_faults() {
-        for (regions, kind_count) in [(1, 12), (3, 17)] {
-            let mut seen = BTreeSet::new();
-            // Use even seeds only, because some odd seeds add a slow failover after the end.
-            for seed in (0..200).step_by(2) {
-                let plan = standard(seed, regions);
-                assert_eq!(plan, standard(seed, regions));
-                let count_on_leader =
-                    |kind| plan.iter().filter(|fault| fault.kind == kind && fault.targets.node.is_none()).count();
-                assert_eq!([FaultKind::Crash, FaultKind::Isolate].map(count_on_leader), [regions, 1], "{seed}");
-                assert_eq!(plan.iter().filter(|fault| fault.when.is_some()).count(), regions - 1);
-                assert!(plan.iter().all(|fault| millis(fault.at + fault.lasts.unwrap_or_default()) < 30_000));
-                seen.extend(plan.iter().map(|fault| fault.kind));
-            }
-            assert_eq!(seen.len(), kind_count, "{seen:?}");
-        }
-    }
+    use crate::scenario::ParsedFault;
 
     /// Catches a random fault that a scenario file could not list, because its settings are wrong or its execution mode
     /// does not support it.

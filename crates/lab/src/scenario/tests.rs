@@ -157,7 +157,7 @@ fn invalid_settings_are_reported_with_their_line() {
     let error_text = parse("title = \"t\"\nminutes = 0", ExecutionMode::Simulation).unwrap_err();
     assert!(error_text.contains("line 2: "), "{error_text}");
     let error_text = parse("title = \"t\"\nminutes = 0.0", ExecutionMode::Simulation).unwrap_err();
-    assert!(error_text.contains("line 2: `minutes` must be from 0.05 to 1440"), "{error_text}");
+    assert!(error_text.contains("line 2: `minutes` must be from 0.05 to 86400"), "{error_text}");
     let error_text = parse("about = \"\"", ExecutionMode::Simulation).unwrap_err();
     assert!(error_text.contains("missing field `title`"), "{error_text}");
     let missing = Scenario::load(Path::new("no/such.toml"), ExecutionMode::Simulation).unwrap_err();

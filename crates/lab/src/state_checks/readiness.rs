@@ -12,7 +12,7 @@ pub const LIMIT_MS: u64 = 10_500;
 
 /// What the lab knows about a node from its faults.
 #[derive(Debug, Clone, Copy)]
-pub struct Situation {
+pub struct Truth {
     /// How long a sync takes.
     pub disk_ms: u64,
     /// Whether the node has peers, and can reach none of them.
@@ -40,22 +40,22 @@ impl ReadinessCheck {
         waited_ms.filter(|waited_ms| waited_ms + 100 < self.disk_ms).unwrap_or(0)
     }
 
-    /// Fails if the node's readiness contradicts its situation. `allowance_ms` is extra time for a long election timeout.
+    /// Fails if the node's readiness contradicts the truth. `allowance_ms` is extra time for a long election timeout.
     pub fn observe(
         &mut self,
         now_ms: u64,
         allowance_ms: u64,
         status: &NodeStatus,
-        situation: Situation,
+        truth: Truth,
     ) -> Result<(), Finding> {
-        if situation.disk_ms != self.disk_ms {
-            self.disk_ms = situation.disk_ms;
+        if truth.disk_ms != self.disk_ms {
+            self.disk_ms = truth.disk_ms;
             self.last_log = status.last_log;
             self.appended_at_ms = None;
         } else if status.last_log > self.last_log {
             self.appended_at_ms.get_or_insert(now_ms);
         }
-        self.alone_since_ms = situation.is_alone.then(|| self.alone_since_ms.unwrap_or(now_ms));
+        self.alone_since_ms = truth.is_alone.then(|| self.alone_since_ms.unwrap_or(now_ms));
 
         let alone_ms = now_ms - self.alone_since_ms.unwrap_or(now_ms);
         let hung_ms = self.hung_for_ms(now_ms);
@@ -67,9 +67,7 @@ impl ReadinessCheck {
             None if alone_ms > limit_ms => {
                 format!("is ready, although it has reached no other node for {alone_ms} ms; the limit is {limit_ms} ms")
             }
-            Some(why)
-                if situation.is_in_stable_quorum && matches!(why.cause, Cause::Quorum | Cause::Disk | Cause::Lag) =>
-            {
+            Some(why) if truth.is_in_stable_quorum && matches!(why.cause, Cause::Quorum | Cause::Disk | Cause::Lag) => {
                 format!("is not ready after {limit_ms} ms in a healthy quorum: {}", why.reason)
             }
             None | Some(_) => return Ok(()),

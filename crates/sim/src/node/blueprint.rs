@@ -189,7 +189,7 @@ impl Machine {
             None => Links::simulated(CLUSTER, &region, self.location.node),
             Some(certificates) => certificates.links(self.location, world.clock.clone())?,
         };
-        let latencies = self.cluster.scenario.as_deref().map(|scenario| scenario.distances(&region));
+        let latencies = self.cluster.latencies_of.as_deref().map(|scenario| scenario.distances(&region));
         Ok(links.with_simulated_latency(latencies.unwrap_or_default(), world.entropy.clone()))
     }
 

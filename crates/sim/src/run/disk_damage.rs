@@ -198,7 +198,7 @@ impl Run {
     /// that would expose the loss. Its vote can then elect a node that lacks acknowledged writes, which no Raft
     /// implementation prevents.
     pub(crate) fn record_undetectable_loss(&mut self, location: NodeLocation) {
-        let is_reachable = |leader: NodeLocation| !self.is_partitioned(leader, location);
+        let is_reachable = |leader: NodeLocation| !self.link_facts(leader, location).is_partitioned;
         let has_lost_data = self.damaged_disks.get(&location).is_some_and(DiskDamage::is_disk_swapped);
         if has_lost_data && !self.leader_of(location.region).is_some_and(is_reachable) {
             self.recording.regions_beyond_fault_model.insert(location.region_name.to_string());

@@ -2,7 +2,7 @@
 //!
 //! [`run`] and [`record`] take these steps:
 //!
-//! 1. Bring the options within their limits, and add the workloads.
+//! 1. Complete the options from their scenario.
 //! 2. Create a `Run`, and take it through its phases. This produces an `Experiment`, the record of all requests and
 //!    faults, which the HTML report shows.
 //! 3. Run the *checkers*, which look for inconsistent responses in that record.
@@ -22,19 +22,14 @@ use keyrum_lab::script::timeline::timeline;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::exercised::RunMetrics;
 use keyrum_lab::summary::Summary;
-use keyrum_lab::workload::Workload;
 use keyrum_types::{CodeProbe, planted};
 
 use super::setup::RunSetup;
-use super::{RUN, Run, describe, panic_message, seeding};
+use super::{RUN, Run, describe, panic_message};
 use crate::clock_and_entropy::SimTime;
 use crate::plant::PlantedBug;
 use crate::trace::{Trace, TraceSubscriber};
-use crate::{CAN_RUN, NODES_MAX, REGIONS_MAX, SimOptions, Verdict, models};
-
-/// The shortest fault phase of a run without a scenario. It leaves time for the crash and the isolation of a node that
-/// such a run always includes.
-const MINUTES_MIN: f64 = 0.25;
+use crate::{CAN_RUN, ScenarioSource, SimOptions, Verdict, models};
 
 /// The name under which a report shows the checks on the nodes' internal state.
 const INVARIANTS: &str = "invariants";
@@ -62,7 +57,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
 
     resolve_options(&mut options);
     let seed = options.seed;
-    let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
+    let scenario = &options.scenario;
     let time = SimTime::default();
     let trace = Trace::new(time.clone(), options.trace.take());
     let mut verdict = initial_verdict(&options);
@@ -76,13 +71,11 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         return (verdict, Experiment::default());
     }
 
-    let deployment = seeding::deployment_of(&options);
+    let deployment = scenario.topology.deployment();
     let setup = RunSetup {
         deployment: &deployment,
         provision: options.provision.as_ref(),
         seed: options.seed,
-        regions: options.regions,
-        nodes: options.nodes,
         scenario,
         minutes: options.minutes,
         time: &time,
@@ -102,7 +95,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     let (mut experiment, hits) = CodeProbe::count_during(|| simulate_catching_panics(&mut verdict, &setup));
     verdict.figures.probes = hits.into_iter().map(|(probe, count)| (probe.name().into(), count)).collect();
     // These run outside the count, because they say nothing about what the cluster has reached.
-    if verdict.findings.is_empty() && scenario.is_some_and(Scenario::has_conformance) {
+    if verdict.findings.is_empty() && scenario.has_conformance() {
         let compared = catch_unwind(|| models::compare_components(seed));
         verdict.findings.extend(compared.unwrap_or_else(|panic| Err(panic_finding(panic))).err());
     }
@@ -116,86 +109,49 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
     }
 
     // A scenario with neither a question nor a script has only the default metrics to show.
-    let has_question = scenario.is_some_and(|scenario| scenario.question.is_some());
-    let asks_nothing = verdict.scenario.is_some() && !has_question && experiment.script.is_empty();
-    verdict.summary = Summary::of(&experiment, seed, scenario, &options.metrics, options.measure || asks_nothing);
+    let asks_nothing = verdict.scenario.is_some() && scenario.question.is_none() && experiment.script.is_empty();
+    verdict.summary = Summary::of(&experiment, seed, Some(scenario), &options.metrics, options.measure || asks_nothing);
     verdict.answers = verdict.summary.answers();
 
     let without =
         if options.without.is_empty() { String::new() } else { format!(" without {}", list(&options.without)) };
-    experiment.title = match scenario {
-        Some(scenario) => format!("{} (seed {seed}{without})", scenario.title),
-        None => format!("Seed {seed}, simulated{without}"),
-    };
-    if let Some(scenario) = scenario {
-        experiment.about.clone_from(&scenario.about);
-    }
+    experiment.title = format!("{} (seed {seed}{without})", scenario.title);
+    experiment.about.clone_from(&scenario.about);
     experiment.replay = verdict.replay_command();
     (verdict, experiment)
 }
 
-/// Brings the options within their limits, and adds the built-in workloads, which generate the clients' requests. A
-/// scenario overrides the numbers of Regions and nodes, and supplies the workloads. Without one, a deployment that
-/// names its Regions overrides their number.
+/// Adds the scenario's mechanisms, disaster and workloads to the options.
 fn resolve_options(options: &mut SimOptions) {
-    // The reference models take most of their seeds' time, and meet too few faults to need most mechanisms.
-    let is_search_without_mechanism = options.swarm.is_some() && !options.without.is_empty();
-    if let Some((_, drawn)) = options.scenario.as_mut().filter(|_| is_search_without_mechanism) {
-        drawn.skip_conformance();
-    }
+    options.disaster = options.disaster.or(options.scenario.disaster());
 
-    let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
-    let topology = scenario.map(|scenario| &scenario.topology);
-    if !options.deployment.regions.is_empty() {
-        options.regions = options.deployment.regions.len();
-    }
-    let regions = topology.map_or(options.regions, |topology| topology.regions().len());
-    let nodes = topology.map_or(options.nodes, |topology| topology.nodes());
-    options.regions = regions.clamp(1, REGIONS_MAX);
-    options.nodes = nodes.clamp(1, NODES_MAX);
-
-    options.without.extend(scenario.into_iter().flat_map(Scenario::without));
-    options.disaster = options.disaster.or(scenario.and_then(Scenario::disaster));
-    // A disaster needs every mechanism. Unlike a file, a swarm seed cannot be asked to leave it out.
-    if let Some(choices) = options.swarm.as_mut().filter(|_| is_search_without_mechanism) {
+    // In a search without a mechanism, the reference models would take most of their seeds' time, and meet too few
+    // faults to need it. A disaster needs every mechanism. Unlike a file, a swarm seed cannot be asked to omit them.
+    if let ScenarioSource::Swarm(choices) = &mut options.source
+        && !options.without.is_empty()
+    {
+        options.scenario.skip_conformance();
         options.disaster = None;
         choices.remove("disaster");
     }
-    options.workloads.extend(match scenario {
-        Some(scenario) => scenario.built_in_workloads(ExecutionMode::Simulation),
-        None => seeding::standard_workloads(options.regions, &options.deployment),
-    });
-    // Without a scenario, every fourth seed has custom key stores.
-    if scenario.is_none() && options.seed % 4 == 2 {
-        options.workloads.push(Workload::key_stores());
-    }
 
-    if !options.minutes.is_finite() {
-        options.minutes = MINUTES_MIN;
-    } else if scenario.is_none() {
-        options.minutes = options.minutes.max(MINUTES_MIN);
-    }
+    options.without.extend(options.scenario.without());
+    options.workloads.extend(options.scenario.built_in_workloads(ExecutionMode::Simulation));
 }
 
 /// Returns the verdict of a run that has not started. It counts as failed until the checks have reached a conclusion.
 fn initial_verdict(options: &SimOptions) -> Verdict {
-    Verdict {
+    let mut verdict = Verdict {
         seed: options.seed,
         minutes: options.minutes,
-        regions: options.regions,
-        nodes: options.nodes,
-        // In a swarm run, the seed draws the whole scenario. There is no file to name, only the choices it made.
-        scenario: options.scenario.as_ref().filter(|_| options.swarm.is_none()).map(|(name, _)| name.clone()),
-        scripted: options.scenario.as_ref().is_some_and(|(_, scenario)| scenario.script().is_some()),
-        swarm: options.swarm.is_some(),
-        randomized: options.swarm.clone().unwrap_or_default(),
-        settings: options
-            .scenario
-            .iter()
-            .flat_map(|(_, scenario)| &scenario.overrides)
-            .map(ToString::to_string)
-            .collect(),
-        deployment: options.deployment.flags().iter().map(|flag| flag.to_string_lossy().into_owned()).collect(),
+        regions: options.scenario.topology.regions().len(),
+        nodes: options.scenario.topology.nodes(),
+        scenario: None,
+        scripted: options.scenario.script().is_some(),
+        swarm: false,
+        randomized: BTreeMap::new(),
+        settings: options.scenario.overrides.iter().map(ToString::to_string).collect(),
+        deployment: Vec::new(),
         disaster: options.disaster,
         // Each count is how often the mechanism would have acted.
         without: options.without.iter().map(|mechanism| (*mechanism, 0)).collect(),
@@ -215,7 +171,20 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
         trace: (0, 0),
         healed_after_ms: None,
         simulated_ms: 0,
+    };
+
+    match &options.source {
+        ScenarioSource::File(name) => verdict.scenario = Some(name.clone()),
+        ScenarioSource::Swarm(choices) => {
+            verdict.swarm = true;
+            verdict.randomized.clone_from(choices);
+        }
+        ScenarioSource::Mixed(mixed) => {
+            verdict.minutes = mixed.minutes;
+            verdict.deployment.extend(mixed.deployment.flags().iter().map(|flag| flag.to_string_lossy().into_owned()));
+        }
     }
+    verdict
 }
 
 /// Simulates, with the nodes' log output going to the trace. A panic becomes a finding of the verdict.
@@ -262,18 +231,18 @@ fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
 
 /// Adds the findings of the simulation to the experiment, and runs the checkers on its history. Here, unlike in the
 /// glossary, that is the record of the clients' requests.
-fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: Option<&Scenario>) {
+fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: &Scenario) {
     experiment.check_results.push(CheckResult::from_findings(INVARIANTS, findings));
 
     // A scenario can state the outcome that it expects of each check, where `True` means passed. `LIVE_CHECKS` need a
     // running cluster, so the history cannot show that they passed. Drop that expectation: the `INVARIANTS` result
     // already covers the checks made during the simulation.
-    let mut expected = scenario.map_or_default(Scenario::expected);
+    let mut expected = scenario.expected();
     expected.retain(|name, outcome| {
         let is_covered = *outcome == CheckVerdict::True && history_checks::LIVE_CHECKS.contains(&name.as_str());
         !is_covered
     });
-    experiment.observed = scenario.map_or_default(Scenario::observed);
+    experiment.observed = scenario.observed();
     history_checks::run_checkers(experiment, expected);
 }
 

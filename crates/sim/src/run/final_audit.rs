@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_consensus::NodeStatus;
 use keyrum_lab::formatting::list;
-use keyrum_lab::scenario::Scenario;
 use keyrum_lab::state_checks::{Finding, deletion_waits, due_work};
 use keyrum_lab::workload::audit::{Auditor, CHECK, Deadlines};
 use keyrum_state::{IdentityName, State};
@@ -28,7 +27,7 @@ const WORK_MS_MAX: u64 = 30_000;
 impl Run {
     /// Runs the audit, if the scenario has one and the run has found nothing so far.
     pub(super) fn run_final_audit(&mut self) -> Result<(), Finding> {
-        if !self.scenario.as_ref().is_some_and(Scenario::has_audit) || !self.findings.is_empty() {
+        if !self.scenario.has_audit() || !self.findings.is_empty() {
             return Ok(());
         }
         self.trace.line("run", "the final audit begins");
@@ -67,7 +66,7 @@ impl Run {
         let clock_reached_ms = self.clock_reached_ms();
         self.recording.audit.as_mut().expect("the audit has begun").clock_reached_ms = clock_reached_ms;
         self.pass_deadlines(auditor)?;
-        if self.scenario.as_ref().is_some_and(Scenario::has_conformance) {
+        if self.scenario.has_conformance() {
             self.compare_api_with_model()?;
         }
 

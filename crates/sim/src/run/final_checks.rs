@@ -170,18 +170,20 @@ impl Run {
         })
     }
 
+    /// Returns the activities that a mixed run guarantees, but that this one lacks.
+    fn mixed_run_gaps(&self) -> Vec<Finding> {
+        let mut findings = exercised::check(&self.metrics, self.initial_nodes);
+        if self.has_families() {
+            // Clients that pause longer make fewer calls, so the factor lowers what is required of them.
+            findings.extend(exercised::check_families(&self.metrics, self.multi_region_pause_factor));
+        }
+        findings
+    }
+
     /// Returns the gaps in the faults and operations that the run exercised. They have the type `Finding`, but the
-    /// caller takes only their messages. `nodes` is the number of nodes per Region, not an ID.
-    fn not_exercised(&self, nodes: NodeId) -> Vec<Finding> {
-        // Without a scenario, the metrics alone show whether the run did enough.
-        let Some(scenario) = &self.scenario else {
-            let mut findings = exercised::check(&self.metrics, nodes);
-            if self.has_families() {
-                // Clients that pause longer make fewer calls, so the factor lowers what is required of them.
-                findings.extend(exercised::check_families(&self.metrics, self.multi_region_pause_factor));
-            }
-            return findings;
-        };
+    /// caller takes only their messages.
+    fn not_exercised(&self) -> Vec<Finding> {
+        let scenario = &self.scenario;
 
         // Every fault that the scenario schedules must begin.
         let is_scheduled = |number: &usize| self.plan[*number].origin != Origin::Random;
@@ -207,7 +209,7 @@ impl Run {
         let mut findings = self.unfired_triggers(has_random_triggers);
         findings.extend(exercised::check_faults(&missed_faults, no_random_fault_took_effect));
         if self.script.is_none() {
-            findings.extend(exercised::check_load(&self.metrics, nodes));
+            findings.extend(exercised::check_load(&self.metrics, self.initial_nodes));
         }
         findings
     }
@@ -261,7 +263,7 @@ impl Run {
         // The `healed` check requires the cluster to recover once the faults have ended. If the scenario's timing
         // cannot keep a stable leader, turn that check's findings into gaps. This comes first, because the next step
         // asks whether any findings are left.
-        if let Some(instability) = self.instability() {
+        if let Some(instability) = self.scenario.topology.unstable_leader_reason() {
             let unhealed = self.findings.extract_if(.., |finding| finding.check == "healed");
             experiment.gaps.extend(unhealed.map(|finding| format!("{instability}: {}", finding.message)));
         }
@@ -270,9 +272,13 @@ impl Run {
         // (`verdict.faults`) omits some on purpose. Neither has to exercise everything.
         let script_has_failed = self.script.as_ref().is_some_and(|script| script.run.has_failed());
         if self.findings.is_empty() && verdict.faults.is_none() && !script_has_failed {
-            let untested = self.scenario.as_ref().map(|scenario| untested_settings(scenario, experiment));
-            experiment.gaps.extend(untested.unwrap_or_default());
-            experiment.gaps.extend(self.not_exercised(verdict.nodes).into_iter().map(|gap| gap.message));
+            let gaps = if verdict.is_mixed_run() {
+                self.mixed_run_gaps()
+            } else {
+                experiment.gaps.extend(untested_settings(&self.scenario, experiment));
+                self.not_exercised()
+            };
+            experiment.gaps.extend(gaps.into_iter().map(|gap| gap.message));
         }
 
         // Report the options that had no effect: a `--faults` number beyond the plan, and a safety mechanism that was

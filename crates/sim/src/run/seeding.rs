@@ -11,13 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use keyrum_consensus::{ReadMode, Timing};
+use keyrum_consensus::Timing;
 use keyrum_control::Failure;
 use keyrum_control::provision::{Provision, wait_for_deliveries};
 use keyrum_control::region_client::RegionClient;
-use keyrum_lab::names::default_regions;
 use keyrum_lab::state_checks::Finding;
-use keyrum_lab::workload::{Route, Workload};
 use keyrum_node::deployment::Deployment;
 use keyrum_server::admin::identities::IdentityList;
 use keyrum_service::Service;
@@ -27,6 +25,7 @@ use keyrum_terminal::output;
 use keyrum_types::{AccountId, LogIndex, MultiRegionRole};
 
 use super::{RUN, Run, membership};
+use crate::STEP_MS;
 use crate::clock_and_entropy::SimTime;
 use crate::fault_effects::EffectCounts;
 use crate::hosts::Hosts;
@@ -35,7 +34,6 @@ use crate::node::{ClusterContext, Machine};
 use crate::operator::{self, Operator};
 use crate::switchboard::SwitchedOff;
 use crate::trace::Trace;
-use crate::{STEP_MS, SimOptions};
 
 /// How long before the run the installation begins, which is also its time limit.
 const LEAD_MS: u32 = 120_000;
@@ -57,33 +55,6 @@ impl Seeded {
     pub(super) fn first_client_index(&self, region: usize) -> LogIndex {
         self.last_indexes.get(&region).map_or(0, |last| last + 1)
     }
-}
-
-/// Returns the deployment of the run's scenario file, or else that of its options, with one name for each Region.
-/// If it names no Regions, the run takes as many of the default names as it needs.
-pub(super) fn deployment_of(options: &SimOptions) -> Deployment {
-    let mut deployment = match &options.scenario {
-        Some((_, scenario)) => scenario.topology.deployment(),
-        None => options.deployment.clone(),
-    };
-    if deployment.regions.is_empty() {
-        deployment.regions = default_regions();
-    }
-    deployment.regions.truncate(options.regions);
-    deployment
-}
-
-/// Returns the groups of clients for a run without a scenario file. If the deployment makes reads lag behind writes,
-/// the clients that call the cluster's endpoint are marked as reading eventually consistent data.
-pub(super) fn standard_workloads(regions: usize, deployment: &Deployment) -> Vec<Workload> {
-    let mut workloads = Workload::standard(regions);
-    let has_delay = !deployment.emulation.propagation_delay().is_zero();
-    for workload in &mut workloads {
-        if has_delay && workload.route == Route::Endpoint {
-            workload.reads = Some(ReadMode::Eventual);
-        }
-    }
-    workloads
 }
 
 impl Run {
@@ -180,7 +151,7 @@ struct Installation {
 impl Installation {
     /// Starts a node on each disk of the run's machines. These nodes have their own time and network, and log nothing.
     fn start(run: &Run) -> Self {
-        // Copy the run's settings, without its faults and its scenario. Of the deployment, keep only the account and
+        // Copy the run's settings, without its faults and its latencies. Of the deployment, keep only the account and
         // `enforce_iam`, so that emulated delays and quotas do not slow the installation.
         let time = SimTime::default();
         let effects = EffectCounts::default();
@@ -189,7 +160,7 @@ impl Installation {
         deployment.emulation.enforce_iam = original.deployment.emulation.enforce_iam;
         let cluster = ClusterContext {
             deployment: Rc::new(deployment),
-            scenario: None,
+            latencies_of: None,
             timing: Timing::default(),
             network: Arc::new(SharedNetwork::new(run.seed, time.clone(), effects.clone(), &original.inventory)),
             trace: Trace::new(time.clone(), None),

@@ -15,7 +15,7 @@ use keyrum_endpoint::ProxyTarget;
 use keyrum_lab::formatting::millis;
 use keyrum_lab::left_behind;
 use keyrum_lab::scenario::effect::{ClockChange, Effect, NodeChange, RegionChange};
-use keyrum_lab::scenario::{ExecutionMode, FaultPlan, Origin, RANDOM_FROM_MS, Scenario, standard_plan};
+use keyrum_lab::scenario::{ExecutionMode, FaultPlan, Origin, RANDOM_FROM_MS, Scenario};
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_lab::state_checks::exercised::RunMetrics;
@@ -28,7 +28,7 @@ use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::http::ProxyToken;
 use keyrum_store::SimDisk;
-use keyrum_types::{Mechanism, NodeId, RpcTopic, Switches};
+use keyrum_types::{Mechanism, RpcTopic, Switches};
 use tokio::time::sleep;
 
 use super::inject::find_leader;
@@ -75,9 +75,7 @@ const KEY_STORE_HOST: &str = "outside";
 #[derive(Clone, Copy)]
 pub(crate) struct RunSetup<'r> {
     pub(crate) seed: u64,
-    pub(crate) regions: usize,
-    pub(crate) nodes: NodeId,
-    pub(crate) scenario: Option<&'r Scenario>,
+    pub(crate) scenario: &'r Scenario,
     pub(crate) deployment: &'r Deployment,
     /// The installer of the deployment's identities and keys.
     pub(crate) provision: Option<&'r Arc<dyn Provision>>,
@@ -103,7 +101,7 @@ pub(crate) struct RunSetup<'r> {
 impl Run {
     /// Creates a run at simulated time zero.
     pub(crate) fn new(setup: &RunSetup<'_>) -> Self {
-        let regions = setup.regions;
+        let regions = setup.deployment.regions.len();
         let scenario = setup.scenario;
         let mut rng = SeededRng::new(setup.seed, "run");
         let mut cluster = setup.cluster_context(&mut rng);
@@ -119,18 +117,14 @@ impl Run {
             .map(|(number, fault)| (millis(fault.at), number, FaultAction::Inject))
             .collect();
 
-        // An *allowance* is time that the checks add to a deadline for a slow cluster. The first is for replacing a
-        // leader under a long election timeout. The second is for recovering after the last fault, which also takes
-        // longer with slow links, or if the deployment prolongs key states such as `Creating`.
-        let election_allowance_ms = scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
-        let settling_allowance = scenario.map_or(setup.deployment.hold_allowance(), Scenario::settling_allowance);
+        let election_allowance_ms = millis(scenario.topology.election_allowance());
 
         Self {
             hosts,
             seed: setup.seed,
             script: clients.script,
             operator: Operator::new(setup.world(&cluster.network, operator::HOST)),
-            settling_allowance_ms: millis(settling_allowance),
+            settling_allowance_ms: millis(scenario.settling_allowance()),
             cluster_map: clients.cluster_map,
             time: cluster.time,
             trace: cluster.trace,
@@ -144,8 +138,8 @@ impl Run {
             armed: Vec::new(),
             ignored_events: BTreeMap::new(),
             faults_until_ms,
-            initial_nodes: setup.nodes,
-            scenario: scenario.cloned(),
+            initial_nodes: scenario.topology.nodes(),
+            scenario: scenario.clone(),
             link_faults: LinkFaultTable::default(),
             effect_counts: cluster.effects,
             membership_changes: (0..regions).map(|_| ChangeQueue::default()).collect(),
@@ -167,7 +161,7 @@ impl Run {
                 .map(|_| RegionMonitor::new(election_allowance_ms, cluster.tuning.snapshot_every))
                 .collect(),
             health: Some(Default::default()),
-            stress: setup.scenario.is_some_and(Scenario::has_stress).then(|| super::stress::Stress::new(setup.seed)),
+            stress: scenario.has_stress().then(|| super::stress::Stress::new(setup.seed)),
             liveness_phase: None,
             seeded: Default::default(),
             interrupted: Vec::new(),
@@ -198,7 +192,7 @@ impl RunSetup<'_> {
         let Self { seed, scenario, .. } = *self;
         // Counts how often each fault has acted. These counts are unrelated to the type `Effect`.
         let effects = EffectCounts::default();
-        let inventory = Inventory::new(&self.deployment.regions, self.nodes);
+        let inventory = Inventory::new(&self.deployment.regions, scenario.topology.nodes());
         let network = Arc::new(SharedNetwork::new(seed, self.time.clone(), effects.clone(), &inventory));
         // No seed controls the padding of imported material, nor most signatures. The clients' bytes must then stay out
         // of the checksum that shows whether a run is repeatable.
@@ -208,16 +202,16 @@ impl RunSetup<'_> {
         }
 
         let key_stores = self.has_key_stores().then(|| MockKeyStores::new(&self.world(&network, KEY_STORE_HOST)));
-        let script_begins = scenario.and_then(Scenario::script).map(|_| SCRIPT_BEGINS);
+        let script_begins = scenario.script().map(|_| SCRIPT_BEGINS);
 
         ClusterContext {
             seed,
             switched_off: SwitchedOff::new(self.without.clone(), script_begins, self.time.clone()),
             inventory,
-            initial_nodes: self.nodes,
-            timing: scenario.map_or_default(|scenario| scenario.topology.timing()),
+            initial_nodes: scenario.topology.nodes(),
+            timing: scenario.topology.timing(),
             tuning: Tuning::choose(rng, scenario, self.workloads, self.measures),
-            scenario: scenario.cloned().map(Rc::new),
+            latencies_of: Some(Rc::new(scenario.clone())),
             deployment: Rc::new(self.deployment.clone()),
             time: self.time.clone(),
             network,
@@ -232,7 +226,7 @@ impl RunSetup<'_> {
     /// Returns an empty table of service faults for each Region, or no tables if the scenario cannot inject any. A
     /// *service fault* acts inside the nodes: it makes reads lag, holds messages between Regions, or causes an outage.
     fn service_faults(&self) -> Vec<Arc<Faults>> {
-        if !self.scenario.is_some_and(Scenario::has_service_faults) {
+        if !self.scenario.has_service_faults() {
             return Vec::new();
         }
         let entropy = || Arc::new(SeededEntropy::new(self.seed, "service faults"));
@@ -253,13 +247,9 @@ impl RunSetup<'_> {
 
     /// Returns whether a workload or the script uses custom key stores.
     fn has_key_stores(&self) -> bool {
-        let script = self.scenario.and_then(Scenario::script);
+        let script = self.scenario.script();
         self.workloads.iter().any(|workload| workload.kind == WorkloadKind::KeyStores)
             || script.is_some_and(|script| script.uses_key_stores())
-    }
-
-    fn region_names(&self) -> Vec<String> {
-        self.deployment.regions.iter().map(ToString::to_string).collect()
     }
 
     fn is_selected(&self, fault_number: usize) -> bool {
@@ -271,35 +261,17 @@ impl RunSetup<'_> {
         plan.iter().enumerate().filter(move |(number, _)| self.is_selected(*number))
     }
 
-    /// Returns the fault plan, and the time in milliseconds at which the fault phase ends. There are three cases:
+    /// Returns the fault plan, and the time in milliseconds at which the fault phase ends.
     ///
-    /// - Without a scenario, faults begin at `RANDOM_FROM_MS`, and the phase lasts for `minutes` from then.
-    /// - With a scenario but no script, times count from the start of the run, and the phase lasts for `minutes`.
-    /// - With a script, times count from `SCRIPT_BEGINS`, and the phase ends with the script.
-    ///
-    /// In the first two cases, the phase is extended until the last selected random fault has ended.
+    /// Without a script, times count from the start of the run. The phase lasts for `minutes`, or until the last
+    /// selected random fault has ended. With a script, times count from `SCRIPT_BEGINS`, and the phase ends with it.
     fn plan_faults(&self) -> (Vec<FaultPlan>, u64) {
-        let Self { seed, scenario, .. } = *self;
-        let script = scenario.and_then(Scenario::script);
         let duration = Duration::try_from_secs_f64(self.minutes * 60.0).unwrap_or(Duration::MAX);
-        let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(DURATION_MS_MAX);
-
-        // Draw the plan. Without a scenario, two classes of seeds get more faults:
-        //
-        // - Seeds 2, 6, 10 and so on get faults in custom key stores, because `entry.rs` gives them a client for those.
-        // - For seeds 3, 7, 11 and so on, `standard_plan` appends a slow failover if Regions have at least three nodes.
-        //
-        // In that failover, a follower in the first Region gets a slow disk or slow links. The leader then stays down
-        // long enough for the `served` check, which requires a connected quorum to commit entries. Random faults are
-        // too short and too frequent for that. Trade-off: these seeds simulate 13 to 20 seconds more.
-        let mut faults_until_ms = if scenario.is_some() { duration_ms } else { RANDOM_FROM_MS + duration_ms };
-        let mut plan = match scenario {
-            Some(scenario) => scenario.plan(seed, ExecutionMode::Simulation, Duration::from_millis(duration_ms)),
-            None => standard_plan(seed, self.region_names(), self.nodes, faults_until_ms, self.has_key_stores()),
-        };
+        let mut faults_until_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(DURATION_MS_MAX);
+        let mut plan = self.scenario.plan(self.seed, ExecutionMode::Simulation, Duration::from_millis(faults_until_ms));
 
         // With a script, shift the faults to its start. The fault phase has no time limit, as it ends with the script.
-        if script.is_some() {
+        if self.scenario.script().is_some() {
             for fault in &mut plan {
                 fault.at += SCRIPT_BEGINS;
             }
@@ -356,7 +328,7 @@ impl RunSetup<'_> {
 
     /// Returns whether a fault of the plan or the script makes a matching change to a node's clock.
     fn changes_a_clock(&self, cluster: &ClusterContext, plan: &[FaultPlan], matches: fn(&ClockChange) -> bool) -> bool {
-        let script = self.scenario.and_then(Scenario::script);
+        let script = self.scenario.script();
         plan.iter()
             .chain(script.iter().flat_map(|script| script.faults()))
             .flat_map(|fault| self.planned_effects(fault, &cluster.inventory))
@@ -432,7 +404,7 @@ impl RunSetup<'_> {
                 let shared_machines = shared_machines.clone();
                 Rc::new(move |region| find_leader(&shared_machines.borrow(), region).map(|location| location.node))
             },
-            is_upgrade: self.scenario.is_some_and(|scenario| scenario.limits().feature_level.is_some()),
+            is_upgrade: self.scenario.limits().feature_level.is_some(),
             has_wrong_wall_clocks: self
                 .changes_a_clock(cluster, plan, |change| !matches!(change, ClockChange::Rate(_))),
             has_fast_clocks: self.changes_a_clock(
@@ -455,7 +427,7 @@ impl RunSetup<'_> {
 
         // A call with an unknown outcome may have created something. If the scenario names the
         // `left-behind` checker, add the client that lists such leftovers at the end.
-        if self.scenario.is_some_and(|scenario| scenario.names_checker(LEFT_BEHIND)) {
+        if self.scenario.names_checker(LEFT_BEHIND) {
             let (task, client) = left_behind::inspector_client(&workload_context);
             tasks_by_host.entry(FIRST_CLIENT_HOST).or_default().push(task);
             progress.push(client);
@@ -481,7 +453,7 @@ impl RunSetup<'_> {
         recording: &Recording,
         tasks: &mut Vec<ClientTask>,
     ) -> Option<ActiveScript> {
-        let (run, requests) = ScriptRun::new(self.scenario?, context)?;
+        let (run, requests) = ScriptRun::new(self.scenario, context)?;
 
         let script = run.clone();
         let policies_from_us = recording.policies_from_us.clone();
@@ -523,7 +495,7 @@ fn recorder(setup: &RunSetup<'_>) -> Recorder {
     let time = setup.time.clone();
     let entropy = SeededEntropy::new(setup.seed, "history");
     let recorder = Recorder::new(move || time.ms() * 1_000, &entropy);
-    if setup.scenario.is_some_and(Scenario::has_audit) {
+    if setup.scenario.has_audit() {
         recorder.prepare_for_audit();
     }
     recorder

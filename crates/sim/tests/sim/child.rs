@@ -8,9 +8,9 @@ use std::process::{Child, Command, Stdio};
 
 use keyrum_checkers::export;
 use keyrum_lab::experiment::Experiment;
-use keyrum_lab::scenario::{ExecutionMode, Scenario};
+use keyrum_lab::scenario::{ExecutionMode, MixedRun, Scenario};
 use keyrum_sim::plant::PlantedBug;
-use keyrum_sim::{SimOptions, Verdict, record, run};
+use keyrum_sim::{ScenarioSource, SimOptions, Verdict, record, run};
 use keyrum_types::Mechanism;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -71,14 +71,14 @@ fn simulate() {
     let request = fs::read(directory.join("options")).unwrap();
     let (request, is_traced): (Run, bool) = serde_json::from_slice(&request).unwrap();
     let create = |name| BufWriter::new(File::create(directory.join(name)).unwrap());
-    let base = if request.is_swarm {
-        SimOptions::swarm(request.seed)
-    } else {
-        SimOptions {
-            regions: request.regions,
-            minutes: request.minutes,
-            nodes: request.nodes,
-            ..SimOptions::new(request.seed)
+    let base = match &request.scenario {
+        Some(file) => {
+            let scenario = Scenario::load(file, ExecutionMode::Simulation).unwrap_or_else(|error| panic!("{error}"));
+            SimOptions::new(request.seed, scenario, ScenarioSource::File(file.display().to_string()))
+        }
+        None if request.is_swarm => SimOptions::swarm(request.seed),
+        None => {
+            SimOptions::mixed(request.seed, MixedRun::new(request.regions, request.nodes, request.minutes)).unwrap()
         }
     };
     let mut options = SimOptions {
@@ -91,11 +91,6 @@ fn simulate() {
     };
     if request.without_bug {
         options.planted_bug = options.planted_bug.and_then(PlantedBug::control);
-    }
-    if let Some(file) = request.scenario {
-        let scenario = Scenario::load(&file, ExecutionMode::Simulation).unwrap_or_else(|error| panic!("{error}"));
-        options.minutes = scenario.minutes();
-        options.scenario = Some((file.display().to_string(), scenario));
     }
     let verdict = if request.records_history {
         let (verdict, experiment) = record(options);

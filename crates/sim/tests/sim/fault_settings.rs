@@ -66,7 +66,7 @@ fn setting_lists(kind: FaultKind) -> Vec<Vec<Setting>> {
 /// Catches a setting that a scenario may contain, but with which a fault is rejected, is skipped, or has no effect.
 #[test]
 fn extended_every_fault_takes_effect_with_every_setting() {
-    let topology = SimOptions::scenario(1, &format!("title = 't'{TABLES}")).scenario.unwrap().1.topology;
+    let topology = SimOptions::scenario(1, &format!("title = 't'{TABLES}")).scenario.topology;
     let mut tables = Vec::new();
     for kind in FaultKind::ALL.into_iter().filter(|kind| kind.check(ExecutionMode::Simulation, &topology).is_ok()) {
         for settings in setting_lists(kind) {

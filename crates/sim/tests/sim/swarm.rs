@@ -1,6 +1,7 @@
 //! Tests the default search, in which each seed draws its own scenario.
 
 use keyrum_lab::experiment::Status;
+use keyrum_lab::scenario::MixedRun;
 use keyrum_lab::swarm::Swarm;
 use keyrum_types::Mechanism;
 use tempfile::NamedTempFile;
@@ -24,6 +25,17 @@ fn a_seed_and_its_printed_scenario_are_the_same_run() {
     assert_eq!(drawn.trace, saved.trace);
     assert_eq!(drawn.replay_command(), "keyrum lab sim --seed 1");
     assert!(crate::unwrapped(&drawn).contains("; snapshot_every: "), "{drawn}");
+}
+
+/// Catches a mixed run whose printed scenario runs differently.
+#[test]
+fn a_mixed_run_and_its_printed_scenario_are_the_same_run() {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, MixedRun::new(1, 3, 0.25).draw(2)).unwrap();
+    let [drawn, saved] =
+        [Run::new(2, 1, 0.25), Run::from_scenario(2, file.path())].map(|run| run.start(WITHOUT_TRACE).pass().verdict);
+    assert_eq!(drawn.trace, saved.trace);
+    assert_eq!(drawn.replay_command(), "keyrum lab sim --seed 2 --region-count 1 --minutes 0.25");
 }
 
 /// Catches a search without a mechanism that spends its time on the reference models, and a file that loses them.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use keyrum_checkers::{CHECKERS, export};
 use keyrum_consensus::ReadMode;
 use keyrum_lab::experiment::{Call, CheckVerdict, Experiment, Outcome};
+use keyrum_lab::scenario::MixedRun;
 use keyrum_lab::scenario::NodeChoice;
 use keyrum_lab::workload::{Readers, Route, Workload, WorkloadKind};
 use keyrum_sim::{SimOptions, record};
@@ -32,8 +33,7 @@ fn counts(experiment: &Experiment) -> BTreeMap<(&str, &str), (u64, u64)> {
 /// run that does not record its faults, its leaders or the changes to its multi-Region keys.
 #[test]
 fn extended_every_workload_works_and_is_checked() {
-    let mut options = SimOptions::new(1);
-    options.minutes = 0.5;
+    let mut options = SimOptions::mixed(1, MixedRun::new(3, 3, 0.5)).unwrap();
     // Add every workload, each with a read-only client, except the two that a standard run already has.
     options.workloads = WorkloadKind::ALL.map(Workload::new).to_vec();
     options.workloads.retain(|workload| !matches!(workload.kind, WorkloadKind::Sessions | WorkloadKind::Families));

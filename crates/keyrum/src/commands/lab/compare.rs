@@ -120,7 +120,7 @@ impl Runs {
             // The file is temporary.
             None => error.to_string().replace(&file.display().to_string(), "the built-in scenario").into(),
         });
-        let (_, scenario) = prepared?.scenario.expect("the arguments name a scenario");
+        let scenario = prepared?.scenario;
         print_warnings(&scenario);
 
         let mut others = scenario.without();

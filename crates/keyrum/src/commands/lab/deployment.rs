@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use keyrum_control::provision::Provision;
 use keyrum_lab::names::{REGIONS, default_regions, require_one_partition};
 use keyrum_lab::scenario::{ExecutionMode, Scenario};
 use keyrum_node::assembly::attestation_roots;
 use keyrum_node::deployment::Deployment;
 use keyrum_provision::contents::{InitialContents, SeedOptions, SummaryOutput};
-use keyrum_sim::{REGIONS_MAX, SimOptions};
+use keyrum_sim::REGIONS_MAX;
 
 use crate::Failure;
 use crate::cli::LabSim;
@@ -24,28 +25,33 @@ pub(crate) fn check(deployment: &Deployment) -> Result<(), Failure> {
     read(deployment)?.require_regions(&deployment.regions, REMEDY)
 }
 
-/// Gives a simulation the deployment of its scenario, or else of its flags.
-pub(super) fn add_to(options: &mut SimOptions, args: &LabSim) -> Result<(), Failure> {
-    let deployment = match &options.scenario {
-        Some((_, scenario)) => scenario.topology.deployment(),
-        None if args.deployment == Deployment::default() => return Ok(()),
-        None => {
-            let named = Some(args.deployment.regions.len()).filter(|count| *count > 0);
-            if named.zip(args.region_count).is_some_and(|(named, count)| named != count) {
-                return Err("--region-count contradicts --regions; omit one of them".into());
-            }
-            options.regions = named.unwrap_or(options.regions);
-            options.deployment = with_regions(&args.deployment, options.regions)?;
-            options.deployment.regions.truncate(options.regions);
-            require_one_partition(&options.deployment.regions)?;
-            options.deployment.clone()
-        }
-    };
-    let mut contents = read(&deployment)?;
+/// Returns the number of Regions and the deployment that the flags give a mixed run.
+pub(super) fn of_mixed_run(args: &LabSim) -> Result<(usize, Deployment), Failure> {
+    let named = Some(args.deployment.regions.len()).filter(|count| *count > 0);
+    if named.zip(args.region_count).is_some_and(|(named, count)| named != count) {
+        return Err("--region-count contradicts --regions; omit one of them".into());
+    }
+    let count = named.or(args.region_count).unwrap_or(REGIONS_MAX);
+    if args.deployment == Deployment::default() {
+        return Ok((count, Deployment::default()));
+    }
+
+    let mut deployment = with_regions(&args.deployment, count)?;
+    deployment.regions.truncate(count);
+    require_one_partition(&deployment.regions)?;
+    Ok((count, deployment))
+}
+
+/// Checks a simulation's deployment, and returns the installer of its keys and identities, unless it is the default.
+pub(super) fn installer(deployment: &Deployment) -> Result<Option<Arc<dyn Provision>>, Failure> {
+    if *deployment == Deployment::default() {
+        return Ok(None);
+    }
+
+    let mut contents = read(deployment)?;
     contents.require_regions(&deployment.regions, REMEDY)?;
     contents.summary = SummaryOutput::Stderr;
-    options.provision = Some(Arc::new(contents));
-    Ok(())
+    Ok(Some(Arc::new(contents)))
 }
 
 /// Adapts a mechanism's built-in scenario to a deployment's Regions and hold. Returns its text, and the deployment with

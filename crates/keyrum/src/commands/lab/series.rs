@@ -77,7 +77,7 @@ pub(super) async fn run(args: &LabSim, options: &SimOptions) -> Result<ExitCode,
         text = format!("\nMeasured over all seeds:\n{}\n{text}", measured.metric_tables(table_width()));
     }
     // The statistics of a search do not help to answer a script or a question.
-    let asks = options.scenario.as_ref().is_some_and(|(_, file)| file.script().is_some() || file.question.is_some());
+    let asks = options.scenario.script().is_some() || options.scenario.question.is_some();
     let is_brief = asks && !args.is_swarm() && detail != Detail::Full && !args.require_reached;
     if is_brief {
         text = format!("{}\n", series.tally());

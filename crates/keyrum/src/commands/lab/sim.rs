@@ -9,12 +9,13 @@ use keyrum_lab::mechanisms::profile;
 use keyrum_lab::names::default_regions;
 use keyrum_lab::outputs::{self, Outputs};
 use keyrum_lab::report;
-use keyrum_lab::scenario::{ExecutionMode, Override, Scenario};
+use keyrum_lab::scenario::{ExecutionMode, MixedRun, Override, Scenario};
 use keyrum_lab::swarm::Swarm;
-use keyrum_sim::{ChildResult, DEFAULT_NODES, REGIONS_MAX, SimOptions, Verdict};
+use keyrum_sim::{ChildResult, DEFAULT_NODES, ScenarioSource, SimOptions, Verdict};
 use keyrum_terminal::output::{self, IgnoreBrokenPipe};
 use keyrum_types::RpcTopic;
 
+use super::deployment;
 use crate::Failure;
 use crate::cli::LabSim;
 use crate::exit_status::DistinctFailure;
@@ -22,45 +23,59 @@ use crate::exit_status::DistinctFailure;
 /// Validates the arguments and the scenario, and returns the options of the first seed's simulation.
 pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     check_simulator_available()?;
-    let mut options = SimOptions::new(first_seed(args));
-    options.regions = args.region_count.unwrap_or(REGIONS_MAX);
-    options.nodes = args.nodes.unwrap_or(DEFAULT_NODES);
-    if args.is_swarm() {
-        options = SimOptions::swarm(options.seed);
-    } else if args.swarm {
+    let seed = first_seed(args);
+    if args.swarm && !args.is_swarm() {
         return Err("a seed draws a scenario only if no flag describes the run; remove --swarm or that flag".into());
     }
 
-    if let Some(file) = &args.scenario {
-        let overrides = Override::with_deployment(&args.deployment, &args.overrides);
-        let scenario = Scenario::load_with(file, ExecutionMode::Simulation, &overrides)?;
-        if let Some(name) = scenario.script().and_then(|script| script.inspections().first()) {
-            return Err(
-                format!("{}: only a Rust test can run the line `inspect {name}`; remove it", file.display()).into()
-            );
+    let mut options = match &args.scenario {
+        Some(file) => {
+            let scenario = load_scenario(args, file)?;
+            let provision = deployment::installer(&scenario.topology.deployment())?;
+            let options = SimOptions::new(seed, scenario, ScenarioSource::File(file.display().to_string()));
+            SimOptions { provision, minutes: args.minutes.unwrap_or(options.minutes), ..options }
         }
-        if scenario.disaster().is_some() && !args.without.is_empty() {
-            let problem = "a disaster needs every safety mechanism; remove it, or --without";
-            return Err(format!("{}: {problem}", file.display()).into());
+        None if args.is_swarm() => SimOptions::swarm(seed),
+        None => {
+            let mixed = mixed_run(args)?;
+            let provision = deployment::installer(&mixed.deployment)?;
+            SimOptions { provision, ..SimOptions::mixed(seed, mixed)? }
         }
-        check_minutes(args, &scenario)?;
-        options.minutes = scenario.minutes();
-        options.scenario = Some((file.display().to_string(), scenario));
-    }
+    };
 
-    super::deployment::add_to(&mut options, args)?;
-    options.minutes = args.minutes.unwrap_or(options.minutes);
     options.faults = args.faults.clone();
-    if let Some(disaster) = args.disaster {
-        let first_region = options.deployment.regions.first().cloned().unwrap_or_else(|| default_regions().remove(0));
-        disaster.check(options.regions, &first_region).map_err(|problem| format!("--disaster {problem}"))?;
-    }
-    options.disaster = args.disaster;
     options.without = args.without.iter().copied().collect();
     options.space_time = diagram_topics(args, &options);
     options.measure = args.outputs.measure;
     options.metrics.clone_from(&args.outputs.view.metrics);
     Ok(options)
+}
+
+/// Reads a scenario file with the settings of the command line, and checks that this command can simulate it.
+fn load_scenario(args: &LabSim, file: &Path) -> Result<Scenario, Failure> {
+    let overrides = Override::with_deployment(&args.deployment, &args.overrides);
+    let scenario = Scenario::load_with(file, ExecutionMode::Simulation, &overrides)?;
+    if let Some(name) = scenario.script().and_then(|script| script.inspections().first()) {
+        return Err(format!("{}: only a Rust test can run the line `inspect {name}`; remove it", file.display()).into());
+    }
+    if scenario.disaster().is_some() && !args.without.is_empty() {
+        let problem = "a disaster needs every safety mechanism; remove it, or --without";
+        return Err(format!("{}: {problem}", file.display()).into());
+    }
+    check_minutes(args, &scenario)?;
+    Ok(scenario)
+}
+
+/// Returns the mixed run that the flags describe.
+fn mixed_run(args: &LabSim) -> Result<MixedRun, Failure> {
+    let (regions, deployment) = deployment::of_mixed_run(args)?;
+    if let Some(disaster) = args.disaster {
+        let first_region = deployment.regions.first().cloned().unwrap_or_else(|| default_regions().remove(0));
+        disaster.check(regions, &first_region).map_err(|problem| format!("--disaster {problem}"))?;
+    }
+
+    let nodes = args.nodes.unwrap_or(DEFAULT_NODES);
+    Ok(MixedRun { regions, nodes, minutes: args.minutes.unwrap_or(1.0), deployment, disaster: args.disaster })
 }
 
 /// Fails if the arguments give minutes to a run that lasts as long as its script. The setting limits random faults.
@@ -76,8 +91,8 @@ fn check_minutes(args: &LabSim, scenario: &Scenario) -> Result<(), DistinctFailu
 
 /// Prints a script's warnings.
 pub(super) fn warn_about_script(options: &SimOptions) {
-    if let Some((_, scenario)) = options.scenario.as_ref().filter(|(_, scenario)| scenario.script().is_some()) {
-        outputs::print_warnings(scenario);
+    if options.scenario.script().is_some() {
+        outputs::print_warnings(&options.scenario);
     }
 }
 
@@ -87,8 +102,7 @@ fn diagram_topics(args: &LabSim, options: &SimOptions) -> Option<Vec<RpcTopic>> 
         return Some(profile(mechanism).topics.to_vec());
     }
 
-    let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
-    args.outputs.report.is_some().then(|| report::diagram_topics(scenario, &options.without))
+    args.outputs.report.is_some().then(|| report::diagram_topics(&options.scenario, &options.without))
 }
 
 /// Runs one simulation in this process, prints its verdict, and returns the verdict's exit code.
@@ -152,14 +166,13 @@ pub(super) fn is_trace_on_stdout(args: &LabSim) -> bool {
 
 /// Prints the named scenario, or else the one that the seed draws.
 fn print_scenario(args: &LabSim) -> Result<ExitCode, Failure> {
-    if !(LabSim { scenario: None, ..args.clone() }).is_swarm() {
-        return Err("--print-scenario cannot show the flags that describe a run; use it with a scenario or with \
-                    --seed alone"
-            .into());
-    }
-
+    let describes_run = !(LabSim { scenario: None, ..args.clone() }).is_swarm();
     let text = match &args.scenario {
+        Some(_) if describes_run => {
+            return Err("--print-scenario cannot show the flags that change a scenario; omit them".into());
+        }
         Some(file) => Scenario::read_text(file)?,
+        None if describes_run => mixed_run(args)?.draw(first_seed(args)),
         None => Swarm::draw(first_seed(args)).text,
     };
     output::report_line(&text, &serde_json::json!({ "scenario": text }).to_string())?;

@@ -33,14 +33,13 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
     let mut args_by_cell = Vec::new();
     for cell in &mut sweep.cells {
         let runs = cell_args(args, cell);
-        if let Some((_, scenario)) = sim::prepare(&runs)?.scenario {
-            if args_by_cell.is_empty() {
-                print_warnings(&scenario);
-            }
-            sweep.title = scenario.title;
-            sweep.about = scenario.about;
-            sweep.question = scenario.question.map(|question| question.changed_by(&args.overrides));
+        let scenario = sim::prepare(&runs)?.scenario;
+        if args_by_cell.is_empty() {
+            print_warnings(&scenario);
         }
+        sweep.title = scenario.title;
+        sweep.about = scenario.about;
+        sweep.question = scenario.question.map(|question| question.changed_by(&args.overrides));
         cell.replay = batch::replay_command(&runs);
         args_by_cell.push(runs);
     }
