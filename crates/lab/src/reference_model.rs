@@ -1,10 +1,10 @@
-//! Compares the KMS, IAM and STS APIs with a *reference model*, in a scenario with `conformance = true`.
+//! Compares the KMS, tagging, IAM and STS APIs with a *reference model*, in a scenario with `conformance = true`.
 //!
 //! The workloads race under faults, so their checkers must allow many responses, and they use few options. This client
 //! does the opposite. It makes one call at a time, each through a random node, and so knows the one right response. It
 //! draws every option, wrong inputs and callers without permission, and after each write it reads the changed object
 //! back. Its only faults are a follower that misses the write (`lag`), held messages (`transient`) and silent Regions
-//! (`time_limits`). Only `races` and `revocations` make concurrent calls.
+//! (`time_limits`). Only `races`, `revocations` and `held_writes` make concurrent calls.
 //!
 //! The calls come in *rounds*. Between two rounds, the simulator carries out an [`Interlude`]: it restarts the nodes or
 //! lets time pass. The calls are not recorded, and use an account of their own.
@@ -18,6 +18,7 @@ mod control_policies;
 mod entity;
 mod expectation;
 mod grants;
+mod held_writes;
 mod iam;
 mod iam_reads;
 mod imports;
@@ -34,12 +35,13 @@ mod replicas;
 mod requests;
 mod revocations;
 mod statement;
+mod tagging;
 mod time_limits;
 mod transient;
 mod uses;
 mod xml;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,8 +131,12 @@ pub struct Model {
     lag: Option<lag::Lag>,
     /// The follower that must get the next request, and that request's read mode.
     next_target: Option<(NodeLocation, ReadMode)>,
-    /// The last round in which a follower was to catch up from a snapshot.
-    snapshot_round: usize,
+    /// The kinds of change that the follower is still to learn of from a snapshot, by [`read_backs::ReadBack::kind`].
+    snapshot_kinds: BTreeSet<usize>,
+    /// The number of races so far.
+    races: usize,
+    /// Selects the case of the latest held write. Each seed starts at another one.
+    held_write_turn: usize,
     /// The number of calls so far whose result no read mode may change.
     mode_turns: usize,
     /// The key in a transient state, on which all steps act while its messages are held.
@@ -186,7 +192,9 @@ impl Model {
             lag_control: lag::LagControl(simulator),
             lag: None,
             next_target: None,
-            snapshot_round: 0,
+            snapshot_kinds: read_backs::kinds_in_turn(seed),
+            races: 0,
+            held_write_turn: SeededRng::new(seed, "held writes").index(1 << 16),
             mode_turns: 0,
             held_key: None,
             keys: Vec::new(),
@@ -220,6 +228,7 @@ impl Model {
         }
         self.race_iam_writes().await?;
         self.race_revocation().await?;
+        self.race_held_writes().await?;
         self.replace_organization().await?;
         self.check_time_limit().await?;
         Ok(Some(self.draw_interlude()))

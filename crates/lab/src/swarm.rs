@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Feature};
 
 use crate::formatting::list;
-use crate::scenario::LivenessPhase;
+use crate::scenario::{Disaster, LivenessPhase};
 use crate::seeded_rng::SeededRng;
 use crate::workload::WorkloadKind;
 use clients::Clients;
@@ -89,6 +89,10 @@ impl Swarm {
         swarm.choices.insert("workloads".to_owned(), list(workloads.iter().map(|kind| kind.name())));
         match focus {
             Focus::Procedure(disaster) => swarm.set_text("disaster", &disaster.to_string()),
+            // These seeds have the three Regions on which a drain has the most to deliver.
+            Focus::Situation(Situation::Deployments) => {
+                swarm.set_text("disaster", &Disaster::RegionRemoval.to_string())
+            }
             Focus::Conformance(_) => swarm.text += "conformance = true\n",
             _ => {}
         }

@@ -34,7 +34,8 @@ use keyrum_state::Feature;
 use keyrum_state::recovery::{RecoveryStep, RegionView};
 use keyrum_terminal::{output, prompt};
 use keyrum_types::Region;
-use tokio::time::{Instant, sleep};
+use keyrum_types::planted::{self, Bug};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Failure;
 use preview::AffectedKeys;
@@ -182,7 +183,12 @@ async fn drain(reconciler: &Reconciler, regions: &BTreeSet<Region>, first_region
         // After an interruption, another Region may already have fenced this one. In that case it has been drained
         // before.
         if !is_fenced(&views, region) {
-            reconciler.drain_last_changes(region).await?;
+            let delivered = reconciler.drain_last_changes(region);
+            if planted::is(Bug::DrainCutShort) {
+                drop(timeout(Duration::from_millis(500), delivered).await);
+            } else {
+                delivered.await?;
+            }
         }
         reconciler.report(format_args!("{region}: has delivered its messages"))?;
     }

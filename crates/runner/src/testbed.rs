@@ -179,7 +179,8 @@ impl<'a> Testbed<'a> {
             .map(|(_, task, progress)| (task, progress))
             .unzip();
 
-        let script = ScriptRun::new(self.scenario, &context);
+        let start_spread_ms = 0;
+        let script = ScriptRun::new(self.scenario, &context, start_spread_ms);
         if let Some((script, _)) = &script {
             let identities = processes::identities(&self.cluster.data_dir).await?;
             for warning in script.set_principals(&identities)? {

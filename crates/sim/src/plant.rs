@@ -31,7 +31,7 @@ pub enum PlantedBug {
 }
 
 /// Every planted bug, with its name. A new `Bug` needs a row here, or else `PlantedBug::name` panics for it.
-const NAMES: [(&str, PlantedBug); 41] = [
+const NAMES: [(&str, PlantedBug); 44] = [
     ("leader-restored", in_code(Bug::LeaderRestored)),
     ("requests-forgotten", in_code(Bug::RequestsForgotten)),
     ("digest-skipped", in_code(Bug::DigestSkipped)),
@@ -72,6 +72,9 @@ const NAMES: [(&str, PlantedBug); 41] = [
     ("slow-unreachable-error", in_code(Bug::SlowUnreachableError)),
     ("late-node-awaited", in_code(Bug::LateNodeAwaited)),
     ("rotation-reported-briefly", in_code(Bug::RotationReportedBriefly)),
+    ("policy-read-unrecorded", in_code(Bug::PolicyReadUnrecorded)),
+    ("courier-retries-late", in_code(Bug::CourierRetriesLate)),
+    ("drain-cut-short", in_code(Bug::DrainCutShort)),
     ("damaged-snapshots", in_code(Bug::DamagedSnapshots)),
 ];
 
@@ -113,7 +116,9 @@ impl PlantedBug {
                 | Bug::WaitFromDeletion
                 | Bug::UpdatingKeyDisabled
                 | Bug::SlowUnreachableError
-                | Bug::LateNodeAwaited,
+                | Bug::LateNodeAwaited
+                | Bug::CourierRetriesLate
+                | Bug::DrainCutShort,
             ) => 3,
             _ => 1,
         }

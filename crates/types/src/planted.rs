@@ -93,6 +93,12 @@ pub enum Bug {
     ReplicaWaitRenumbered,
     /// A key that rotates long after its date keeps its old schedule, and so may rotate again days later.
     OverdueKeepsSchedule,
+    /// An IAM write does not depend on the managed policies that authorized it.
+    PolicyReadUnrecorded,
+    /// A courier pauses for five seconds after a failed delivery.
+    CourierRetriesLate,
+    /// The removal of a Region waits only half a second for that Region's last messages.
+    DrainCutShort,
 }
 
 impl Bug {

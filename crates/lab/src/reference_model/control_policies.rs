@@ -55,6 +55,38 @@ impl Organization {
     }
 }
 
+/// A kind of control policy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ControlPolicy {
+    Service,
+    Resource,
+}
+
+/// Returns an organization without policies, in the form of an identity file.
+fn organization(management_account: &str) -> Value {
+    json!({
+        "id": "o-model12345",
+        "root": ROOT,
+        "management_account": management_account,
+        "members": { ACCOUNT: [OUTER_UNIT, INNER_UNIT], OTHER_ACCOUNT: [OUTER_UNIT, OTHER_UNIT] },
+    })
+}
+
+/// Returns an organization whose only policy denies a principal everything that its kind can deny.
+pub(super) fn organization_denying(kind: ControlPolicy, principal: &str) -> Value {
+    let (field, mut statement) = match kind {
+        ControlPolicy::Service => ("service_control_policy", json!({ "Action": "*" })),
+        ControlPolicy::Resource => ("resource_control_policy", json!({ "Action": "kms:*", "Principal": "*" })),
+    };
+    statement["Effect"] = json!("Deny");
+    statement["Resource"] = json!("*");
+    statement["Condition"] = json!({ "ArnEquals": { "aws:PrincipalArn": principal } });
+
+    let mut organization = organization(OTHER_ACCOUNT);
+    organization[field] = json!([{ "name": "revocation", "targets": [ROOT], "document": document(&statement) }]);
+    organization
+}
+
 /// Returns a policy in the form of an identity file. `statement` has what only its kind needs.
 fn denying_policy(target: &str, operation: Operation, key: &str, mut statement: Value) -> Value {
     statement["Effect"] = json!("Deny");
@@ -77,30 +109,33 @@ impl Model {
         let (resource_target, resource_applies) = rng.pick(&TARGETS);
         let is_exempt = rng.percent(MANAGEMENT_PERCENT);
         let management_account = if is_exempt { ACCOUNT } else { OTHER_ACCOUNT };
-        let organization = json!({
-            "id": "o-model12345",
-            "root": ROOT,
-            "management_account": management_account,
-            "members": { ACCOUNT: [OUTER_UNIT, INNER_UNIT], OTHER_ACCOUNT: [OUTER_UNIT, OTHER_UNIT] },
-            "service_control_policy": [denying_policy(service_target, DescribeKey, &key, json!({}))],
-            "resource_control_policy": [denying_policy(resource_target, ListGrants, &key, json!({ "Principal": "*" }))],
-        });
-        tracing::info!("the organization becomes {organization}");
+        let mut organization = organization(management_account);
+        organization["service_control_policy"] = json!([denying_policy(service_target, DescribeKey, &key, json!({}))]);
+        organization["resource_control_policy"] =
+            json!([denying_policy(resource_target, ListGrants, &key, json!({ "Principal": "*" }))]);
 
-        let identities = serde_json::from_value(json!({ "organization": organization }));
-        let action =
-            IdentityAction::Apply { identities: identities.expect("the form is valid"), replace: true, file: None };
         let node = self.draw_any_node(RegionIndex::FIRST);
-        let admin = (self.organization.connect_admin)(&self.host.world, node);
-        if let Err(error) = admin.change_identities(&action).await {
-            return Err(Finding::new(CHECK, format_args!("cannot replace the organization at {node}: {error}")));
-        }
+        self.apply_organization(&organization, node).await?;
 
         let denials = [(DescribeKey, service_applies), (ListGrants, resource_applies), (GetKeyPolicy, false)];
         self.organization.calls = Vec::from(denials.map(|(operation, applies)| {
             (region, Call::kms(operation, json!({ "KeyId": key })), applies && !is_exempt)
         }));
         self.check_control_policies().await
+    }
+
+    /// Replaces the organization through a node's admin API.
+    pub(super) async fn apply_organization(&self, organization: &Value, node: NodeLocation) -> Step {
+        tracing::info!("the organization becomes {organization}");
+        let identities = serde_json::from_value(json!({ "organization": organization }));
+        let action =
+            IdentityAction::Apply { identities: identities.expect("the form is valid"), replace: true, file: None };
+
+        let admin = (self.organization.connect_admin)(&self.host.world, node);
+        match admin.change_identities(&action).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(Finding::new(CHECK, format_args!("cannot replace the organization at {node}: {error}"))),
+        }
     }
 
     /// Makes the calls on the newest key.

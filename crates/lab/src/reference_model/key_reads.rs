@@ -138,6 +138,7 @@ impl Model {
 
         for region in (0..self.region_count()).map(RegionIndex) {
             self.check_key_list(region).await?;
+            self.check_tag_search(region).await?;
             self.check_aliases(region, None).await?;
             self.check_retirable_grants(region).await?;
 

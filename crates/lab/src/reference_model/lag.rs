@@ -26,14 +26,18 @@ use crate::workload::cluster_map::NodeLocation;
 /// How often the follower gets a read of a changed object, although the result of some probe has changed too.
 const READ_BACK_PERCENT: u64 = 20;
 
-/// How often the follower catches up from a snapshot if the probe allows it, at most once in a round.
-const SNAPSHOT_PERCENT: u64 = 6;
+/// How often a kind of change takes its turn at a snapshot although no cache can hold the old result. A later change of
+/// that kind may be a better test.
+const UNCACHED_SNAPSHOT_PERCENT: u64 = 20;
 
 /// What the model asks the simulator to hold back. The simulator serves these requests in order.
 pub enum LagRequest {
     /// Waits until all nodes of the Region with this index have caught up, holds the traffic between one follower and its
     /// peers, and returns that follower. Drops the sender if the Region cannot do without one.
     Hold(usize, oneshot::Sender<NodeLocation>),
+    /// Like `Hold`, but returns the follower at once, and holds its traffic only from the moment at which it forwards a
+    /// proposal. Drops the second sender then.
+    HoldAtProposal(usize, oneshot::Sender<NodeLocation>, oneshot::Sender<()>),
     /// Once all messages are delivered, holds the traffic between these nodes and the other Regions, and drops the sender.
     HoldRemoteTraffic(Vec<NodeLocation>, oneshot::Sender<()>),
     /// Once all messages are delivered, injects the `hold` fault into all Regions, and drops the sender.
@@ -165,28 +169,37 @@ impl Model {
             return Ok(());
         }
 
-        let target = Some((lag.follower, self.draw_read_mode()));
-        let changed = if self.rng.percent(READ_BACK_PERCENT) { None } else { self.draw_changed_probe(&mut lag) };
-        let Some((probe, old)) = changed else {
-            self.lag_control.send(LagRequest::ReleaseAfterRequest);
-            self.next_target = target;
-            let read_back = self.rng.pick(&read_backs);
-            return self.read_back(lag.region(), read_back).await;
-        };
+        // The wait for a snapshot also waits for all messages, so none may be held.
+        let mut in_turn = read_backs.iter().copied().find(|read_back| self.snapshot_kinds.contains(&read_back.kind()));
+        in_turn.take_if(|_| self.held_key.is_some());
+        let wants_probe = in_turn.is_some() || !self.rng.percent(READ_BACK_PERCENT);
+        let changed = if wants_probe { self.draw_changed_probe(&mut lag) } else { None };
+        let is_cacheable = changed.as_ref().is_some_and(|(probe, old)| probe.is_served_locally(old));
+        let restored = in_turn.filter(|_| is_cacheable || self.rng.percent(UNCACHED_SNAPSHOT_PERCENT));
 
-        // The follower first serves the old result, so that its caches hold what the snapshot must replace. The wait for
-        // that snapshot also waits for all messages, so none may be held.
-        let may_need_snapshot = self.snapshot_round < self.rounds && self.held_key.is_none();
-        if may_need_snapshot && probe.is_served_locally(&old) && self.rng.percent(SNAPSHOT_PERCENT) {
-            self.snapshot_round = self.rounds;
-            self.next_target = Some((lag.follower, ReadMode::Local));
-            self.send_probe(&probe, old).await?;
+        let (probe, old) = changed.unzip();
+        if let Some(read_back) = restored {
+            // The follower first serves the old result, so that its caches hold what the snapshot must replace.
+            if is_cacheable && let Some((probe, old)) = probe.as_ref().zip(old) {
+                self.next_target = Some((lag.follower, ReadMode::Local));
+                self.send_probe(probe, old).await?;
+            }
+            self.snapshot_kinds.remove(&read_back.kind());
             self.lag_control.complete(|reply| LagRequest::ReleaseAfterPurge(lag.follower, reply)).await;
         } else {
             self.lag_control.send(LagRequest::ReleaseAfterRequest);
         }
 
-        self.next_target = target;
-        self.send_probe(&probe, self.predict(&probe)).await
+        // The probe comes first, because a read could refresh a stale cache.
+        if let Some(probe) = &probe {
+            self.next_target = Some((lag.follower, self.draw_read_mode()));
+            self.send_probe(probe, self.predict(probe)).await?;
+        }
+        if probe.is_none() || restored.is_some() {
+            let read_back = restored.unwrap_or_else(|| self.rng.pick(&read_backs));
+            self.next_target = Some((lag.follower, self.draw_read_mode()));
+            self.read_back(lag.region(), read_back).await?;
+        }
+        Ok(())
     }
 }

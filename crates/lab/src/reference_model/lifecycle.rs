@@ -16,7 +16,7 @@ use super::statement::Statement;
 use super::{DAY_MS, Model, Step, Topic};
 
 /// The quotas of a key. Source: AWS KMS Developer Guide, "Resource quotas".
-const TAGS_MAX: usize = 50;
+pub(super) const TAGS_MAX: usize = 50;
 const ON_DEMAND_ROTATIONS_MAX: usize = 25;
 
 /// The most keys that exist at a time, so that each gets many requests.
@@ -39,6 +39,7 @@ enum KeyChange {
     Description,
     Tag,
     Untag,
+    TagSeveral,
     Policy,
     RotationSchedule,
     Rotate,
@@ -54,6 +55,7 @@ const CHANGE_WEIGHTS: &[(KeyChange, u64)] = &[
     (KeyChange::Description, 5),
     (KeyChange::Tag, 10),
     (KeyChange::Untag, 5),
+    (KeyChange::TagSeveral, 6),
     (KeyChange::Policy, 10),
     (KeyChange::RotationSchedule, 11),
     (KeyChange::Rotate, 11),
@@ -66,7 +68,7 @@ impl Model {
         self.rng.pick(&["", "one", "two", " Two ", "\"a\\b\"\n\t<é>\u{1}😀", &longest]).to_owned()
     }
 
-    fn draw_tags(&mut self) -> BTreeMap<String, String> {
+    pub(super) fn draw_tags(&mut self) -> BTreeMap<String, String> {
         let names = ["team", "team", "Cost", "cost", "é é"];
         let count = self.rng.between(1, 3);
         let mut tag = |_| (self.rng.pick(&names).to_owned(), self.rng.pick(&["a", "a", "b", ""]).to_owned());
@@ -162,6 +164,7 @@ impl Model {
             KeyChange::Description => self.update_description().await,
             KeyChange::Tag => self.tag().await,
             KeyChange::Untag => self.untag().await,
+            KeyChange::TagSeveral => self.change_tags_of_several().await,
             KeyChange::Policy => self.put_policy().await,
             KeyChange::RotationSchedule => self.change_schedule().await,
             KeyChange::Rotate => {

@@ -74,7 +74,7 @@ impl Model {
     /// Lets clients race to create an entity, and then to add and delete its inline policies.
     pub(super) async fn race_iam_writes(&mut self) -> Step {
         let kind = self.rng.pick(&[Kind::User, Kind::Role, Kind::Group]);
-        let name = format!("race-{}", self.rounds);
+        let name = self.next_race_name();
         let owner = json!({ format!("{kind}Name"): name });
         let policy = document(&json!({ "Effect": "Allow", "Action": "kms:ListKeys", "Resource": "*" }));
 
@@ -114,6 +114,12 @@ impl Model {
             }
         }
         Ok(())
+    }
+
+    /// Returns a name that no entity or alias in the account of the races has.
+    pub(super) fn next_race_name(&mut self) -> String {
+        self.races += 1;
+        format!("race-{}", self.races)
     }
 
     /// Makes calls at the same time, each through a random node. Returns the responses, with `None` for a call that

@@ -1,5 +1,7 @@
 //! Finds the root user's reads whose responses a step has changed.
 
+use std::collections::BTreeSet;
+
 use super::entity::Kind;
 use super::indexes::{EntityIndex, KeyIndex, RegionIndex};
 use super::lag::Lag;
@@ -9,6 +11,7 @@ use super::{Model, Step};
 #[derive(Clone, Copy)]
 pub(super) enum ReadBack {
     Keys,
+    TagSearch,
     Aliases,
     RetirableGrants,
     Metadata(KeyIndex),
@@ -25,6 +28,36 @@ pub(super) enum ReadBack {
     InlinePolicies(EntityIndex),
     Versions(EntityIndex),
     Referrers(EntityIndex),
+}
+
+/// The number of values of [`ReadBack::kind`].
+const KINDS: usize = 14;
+
+impl ReadBack {
+    /// Returns a number for the kind of object whose change this read shows.
+    pub(super) fn kind(self) -> usize {
+        match self {
+            Self::Keys => 0,
+            Self::Metadata(_) => 1,
+            Self::Aliases => 2,
+            Self::Grants(_) | Self::RetirableGrants => 3,
+            Self::Tags(_) | Self::TagSearch => 4,
+            Self::Policy(_) => 5,
+            Self::RotationStatus(_) => 6,
+            Self::Rotations(_) => 7,
+            Self::Entities(_) => 8,
+            Self::Attributes(_) => 9,
+            Self::AccessKeys(_) => 10,
+            Self::Groups(_) | Self::AttachedPolicies(_) | Self::Referrers(_) => 11,
+            Self::InlinePolicies(_) => 12,
+            Self::Versions(_) => 13,
+        }
+    }
+}
+
+/// Returns the kinds of change that a seed's follower learns of from a snapshot. Even and odd seeds have half each.
+pub(super) fn kinds_in_turn(seed: u64) -> BTreeSet<usize> {
+    (0..KINDS).skip((seed % 2) as usize).step_by(2).collect()
 }
 
 fn changed(rows: &[(ReadBack, bool)]) -> Vec<ReadBack> {
@@ -79,6 +112,7 @@ impl Model {
             (Keys, !old.exists()),
             (Metadata(key), new.metadata(&[]) != old.metadata(&[])),
             (Tags(key), new.tags != old.tags),
+            (TagSearch, new.tags != old.tags),
             (Policy(key), new.policy != old.policy),
             (RotationStatus(key), new.schedule != old.schedule),
             (Rotations(key), new.versions != old.versions || new.pending != old.pending),
@@ -123,6 +157,7 @@ impl Model {
     pub(super) async fn read_back(&mut self, region: RegionIndex, read_back: ReadBack) -> Step {
         match read_back {
             ReadBack::Keys => self.check_key_list(region).await,
+            ReadBack::TagSearch => self.check_tag_search(region).await,
             ReadBack::Aliases => self.check_aliases(region, None).await,
             ReadBack::RetirableGrants => self.check_retirable_grants(region).await,
             ReadBack::Metadata(key) => self.check_metadata(key).await,

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use keyrum_consensus::ReadMode;
-use keyrum_types::Operation;
+use keyrum_types::{Operation, TaggingOperation};
 use serde_json::{Value, json};
 
 use super::access::Caller;
@@ -19,10 +19,11 @@ use crate::workload::cluster_map::NodeLocation;
 /// The most pages of one list. It ends a list whose marker does not advance.
 const PAGES_MAX: usize = 100;
 
-/// An operation of any of the three services.
+/// An operation of any service.
 #[derive(Clone)]
 pub(super) enum Action {
     Kms(Operation),
+    Tagging(TaggingOperation),
     Iam(String),
     Sts(&'static str),
 }
@@ -31,12 +32,13 @@ impl Action {
     fn is_write(&self) -> bool {
         match self {
             Self::Kms(operation) => !operation.is_read_only(),
+            Self::Tagging(operation) => operation.is_write(),
             Self::Iam(name) => !name.starts_with("Get") && !name.starts_with("List"),
             Self::Sts(name) => *name == "AssumeRole",
         }
     }
 
-    /// Calls a node with the client's credentials. The response of each service is JSON, and only KMS has read modes.
+    /// Calls a node with the client's credentials. The response of each service is JSON, and IAM and STS have no read modes.
     pub(super) async fn call(
         &self,
         api: &mut RecordingClient,
@@ -46,6 +48,7 @@ impl Action {
     ) -> Outcome {
         let (service, action) = match self {
             Self::Kms(operation) => return api.call_node(node, operation.name(), input, reads).await,
+            Self::Tagging(operation) => return api.call_tagging(node, operation.name(), input, reads).await,
             Self::Iam(name) => (QueryService::Iam, name.as_str()),
             Self::Sts(name) => (QueryService::Sts, *name),
         };
@@ -69,6 +72,7 @@ impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Kms(operation) => operation.name(),
+            Self::Tagging(operation) => operation.name(),
             Self::Iam(name) => name,
             Self::Sts(name) => name,
         })

@@ -72,6 +72,8 @@ pub struct ScriptRun {
     has_random_faults: bool,
     is_changed_built_in: bool,
     wait_limit: Duration,
+    /// The longest delay of a concurrent client's start.
+    start_spread_ms: u64,
     /// The users and roles that the cluster has started with.
     principals: RefCell<Principals>,
     steps: RefCell<Vec<ScriptStep>>,
@@ -106,7 +108,14 @@ type ClientFuture<'s> = LocalBoxFuture<'s, Option<()>>;
 impl ScriptRun {
     /// Prepares the execution of a scenario's script, or returns `None` if the scenario has no script. The caller must
     /// execute the control requests that arrive on the returned channel.
-    pub fn new(scenario: &Scenario, context: &WorkloadContext) -> Option<(Rc<Self>, ControlRequests)> {
+    ///
+    /// The seed delays the start of each concurrent client by up to `start_spread_ms`, so that races have different
+    /// winners. Real processes vary by themselves.
+    pub fn new(
+        scenario: &Scenario,
+        context: &WorkloadContext,
+        start_spread_ms: u64,
+    ) -> Option<(Rc<Self>, ControlRequests)> {
         let (control_requests, receiver) = mpsc::unbounded_channel();
         let has_random_faults = scenario.random.is_some();
         let base_wait_limit = if has_random_faults { WAIT_LIMIT_WITH_RANDOM_FAULTS } else { WAIT_LIMIT };
@@ -118,6 +127,7 @@ impl ScriptRun {
             has_random_faults,
             is_changed_built_in: scenario.is_changed_built_in,
             wait_limit: base_wait_limit + scenario.settling_allowance(),
+            start_spread_ms,
             principals: RefCell::default(),
             steps: RefCell::default(),
             outcomes: RefCell::default(),

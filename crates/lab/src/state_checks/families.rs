@@ -51,14 +51,16 @@ fn primary_regions<'s>(members: &[(&'s State, &Arc<Key>)]) -> Vec<&'s Region> {
     primaries.map(|(state, _)| state.region()).collect()
 }
 
-/// Checks that each family in a cut has at most one primary, and that its usable members have each other's key
-/// material.
+/// Checks that each family in a cut has at most one primary, whose state fits its roster, and that its usable members
+/// have each other's key material.
 pub fn check_cut(members: &Members<'_>) -> Result<(), Finding> {
     for (id, members) in members {
         let primaries = primary_regions(members);
         if primaries.len() > 1 {
             return violation(format_args!("multi-Region key {id} has more than one primary, in {}", list(&primaries)));
         }
+
+        check_roster(*id, members)?;
 
         let usable_members = || members.iter().filter(|(_, key)| is_usable(key));
         for (region_state, key) in usable_members() {
@@ -83,6 +85,31 @@ pub fn check_cut(members: &Members<'_>) -> Result<(), Finding> {
         }
     }
     Ok(())
+}
+
+/// Checks that a primary lists all members in its roster, and waits for its own deletion only once it lists no replica.
+fn check_roster(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(), Finding> {
+    let Some((state, primary)) = members.iter().find(|(_, key)| key.multi_region == Some(MultiRegionRole::Primary))
+    else {
+        return Ok(());
+    };
+    let region = state.region();
+    let roster = state.family(primary.reference()).into_iter().flat_map(|family| family.roster.keys());
+    let replicas = BTreeSet::from_iter(roster.filter(|listed| *listed != region));
+
+    let unlisted =
+        members.iter().map(|(state, _)| state.region()).find(|other| *other != region && !replicas.contains(other));
+    let problem = match (primary.state, unlisted) {
+        (_, Some(other)) => format!("does not list its replica in {other}"),
+        (KeyState::PendingDeletion, _) if !replicas.is_empty() => {
+            format!("is PendingDeletion, although it lists replicas in {}", list(&replicas))
+        }
+        (KeyState::PendingReplicaDeletion, _) if replicas.is_empty() => {
+            "is PendingReplicaDeletion, although it lists no replica, so it will never be deleted".to_owned()
+        }
+        _ => return Ok(()),
+    };
+    violation(format_args!("the primary of multi-Region key {id} in {region} {problem}"))
 }
 
 /// Checks that no member has gone back in its primaries' order since the Region's state was `before`. `members` are

@@ -26,6 +26,7 @@ pub mod no_self_stop;
 pub mod deletion_waits;
 pub mod digests;
 pub mod progress;
+pub mod rotations;
 pub mod served;
 
 pub use keyrum_checkers::Finding;

@@ -62,6 +62,13 @@ pub(crate) enum QueryService {
     Sts,
 }
 
+/// A service that speaks AWS's JSON protocol.
+#[derive(Clone, Copy)]
+enum JsonService {
+    Kms,
+    Tagging,
+}
+
 /// The identity that a client calls as. The default is the root of the default account.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Caller {
@@ -175,6 +182,18 @@ impl RecordingClient {
         outcome
     }
 
+    /// Like [`Self::call_node`], for the tagging API. The request is not recorded.
+    pub(crate) async fn call_tagging(
+        &mut self,
+        location: NodeLocation,
+        operation: &str,
+        input: &Value,
+        reads: ReadMode,
+    ) -> Outcome {
+        let request = Request { region: location.region, node: Some(location.node), operation, input, reads };
+        self.execute(JsonService::Tagging, request, None).await.unwrap_or_else(|outcome| outcome)
+    }
+
     /// Sends one IAM request as the account's root user, to a node or else through the endpoint. It is neither retried
     /// nor recorded. The response in the outcome is the body as one string.
     pub async fn call_iam(&mut self, to: Option<NodeLocation>, action: &str, parameters: &[(&str, &str)]) -> Outcome {
@@ -255,7 +274,8 @@ impl RecordingClient {
         let mut names = Value::Null;
         let routed = Request { node: None, ..request };
         if self.cluster().api_faults.filters_by_name()
-            && let Ok(Outcome::Done(resolved)) = self.execute(routed, Some(RESOLVE_NAMES_HEADER)).await
+            && let Ok(Outcome::Done(resolved)) =
+                self.execute(JsonService::Kms, routed, Some(RESOLVE_NAMES_HEADER)).await
         {
             names = resolved;
         }
@@ -274,7 +294,7 @@ impl RecordingClient {
         }
 
         let outcome = self
-            .execute(request, self.has_default_reads.then_some(CONSISTENCY_IS_DEFAULT_HEADER))
+            .execute(JsonService::Kms, request, self.has_default_reads.then_some(CONSISTENCY_IS_DEFAULT_HEADER))
             .await
             .unwrap_or_else(|outcome| outcome);
         if outcome.response().is_some()
@@ -323,14 +343,23 @@ impl RecordingClient {
 
     /// Sends the request, after assuming the caller's role if there is one. Returns `Err` with the outcome if the call
     /// got no usable response. `flag` is the name of a header to set.
-    async fn execute(&mut self, request: Request<'_>, flag: Option<HeaderName>) -> Result<Outcome, Outcome> {
+    async fn execute(
+        &mut self,
+        service: JsonService,
+        request: Request<'_>,
+        flag: Option<HeaderName>,
+    ) -> Result<Outcome, Outcome> {
+        let (service, target_prefix) = match service {
+            JsonService::Kms => ("kms", "TrentService"),
+            JsonService::Tagging => ("tagging", "ResourceGroupsTaggingAPI_20170126"),
+        };
         let account = self.account();
         // Without a role, the account ID serves as the access key ID.
         let http = self
-            .request_builder(request, &account, "kms")
+            .request_builder(request, &account, service)
             .header("content-type", "application/x-amz-json-1.1")
             .header(&ASKS_DECISION_HEADER, Detail::Brief.header_value())
-            .header("x-amz-target", format!("TrentService.{}", request.operation))
+            .header("x-amz-target", format!("{target_prefix}.{}", request.operation))
             .header("x-keyrum-consistency", request.reads.name());
         let mut http = flag.into_iter().fold(http, |http, name| http.header(name, "true"));
         let input = request.input.to_string();
@@ -341,7 +370,7 @@ impl RecordingClient {
             self.assumed_session.clone_from(&credentials);
         }
         if let Some(credentials) = credentials {
-            http = self.sign(&credentials, http, &input, request.region, "kms")?;
+            http = self.sign(&credentials, http, &input, request.region, service)?;
         }
 
         let mut response = self.send(request, http, input).await?;

@@ -15,6 +15,7 @@ use keyrum_state::{
     AccessKey, Caller, Command, Enforcement, Feature, Identity, IdentityName, Refusal, State, command,
     global_condition_values,
 };
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{Region, UnixMillis};
 use tokio::time::Instant;
 
@@ -66,7 +67,9 @@ impl<'a> IamTransaction<'a> {
             self.get(IdentityName::Group(group.account, group.name.clone()));
         }
         for arn in iam.into_iter().flat_map(|iam| state.policy_arns_of(iam)) {
-            self.reads.policy_document(arn);
+            if !planted::is(Bug::PolicyReadUnrecorded) {
+                self.reads.policy_document(arn);
+            }
         }
         self.reads.depend_on_organization();
 

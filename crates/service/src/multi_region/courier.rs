@@ -348,6 +348,10 @@ impl Replication {
                         route.restart();
                         self.couriers.record_failure(&route.to, error);
 
+                        if planted::is(Bug::CourierRetriesLate) {
+                            pause = 5 * BACKOFF_MAX;
+                        }
+
                         // New messages do not end the backoff, because they go to the same failing Region.
                         tokio::select! {
                             biased;

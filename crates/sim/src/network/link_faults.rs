@@ -114,6 +114,10 @@ impl LinkFaultTable {
         }
     }
 
+    pub(crate) fn is_active(&self, number: usize) -> bool {
+        self.faults.contains_key(&number)
+    }
+
     /// Returns the active faults between two hosts, in either direction.
     pub(crate) fn between<'l>(&'l self, a: &'l str, b: &'l str) -> impl Iterator<Item = LinkFault> + 'l {
         self.faults.values().flatten().filter(move |link| link.connects(a, b)).map(|link| link.fault)

@@ -74,6 +74,8 @@ struct TcpState {
     listeners: BTreeMap<(HostIndex, u16), mpsc::UnboundedSender<Attempt>>,
     /// The open sockets, by ID. See `other_end`.
     sockets: BTreeMap<u64, Socket>,
+    /// The open connections that have lost a segment, by the ID of the connecting socket, with its host and its peer.
+    stalled: BTreeMap<u64, Direction>,
     /// The number of connections that have been accepted. It numbers them from 1.
     connections: u64,
 }
@@ -119,6 +121,7 @@ impl TcpState {
     fn send(&mut self, direction: Direction, segment: Segment) {
         let route = self.routes.get(&direction).copied().unwrap_or_default();
         if route.is_cut {
+            self.lose(direction, &segment);
             return;
         }
         if route.is_held {
@@ -131,6 +134,15 @@ impl TcpState {
             latency_ms += self.rng.between(0, route.jitter_ms);
         }
         self.schedule(latency_ms, (direction, segment));
+    }
+
+    /// Notes that a segment was dropped, which stalls its connection.
+    fn lose(&mut self, (from, to): Direction, segment: &Segment) {
+        let (Segment::Data { socket_id, .. } | Segment::Reset { socket_id }) = *segment else { return };
+        let connecting_id = socket_id & !1;
+        if self.sockets.contains_key(&connecting_id) {
+            self.stalled.insert(connecting_id, if socket_id == connecting_id { (to, from) } else { (from, to) });
+        }
     }
 
     fn draw_healthy_latency_ms(&mut self) -> u64 {
@@ -197,6 +209,7 @@ impl Tcp {
             segments_sent: 0,
             listeners: BTreeMap::new(),
             sockets: BTreeMap::new(),
+            stalled: BTreeMap::new(),
             connections: 0,
         })))
     }
@@ -235,13 +248,20 @@ impl Tcp {
         }
         // A cut drops them and a hold keeps them. Otherwise, they are released without further latency.
         match route {
-            Route { is_cut: true, .. } => {}
+            Route { is_cut: true, .. } => affected.iter().for_each(|(_, segment)| network.lose(direction, segment)),
             Route { is_held: true, .. } => network.held.append(&mut affected),
             Route { is_cut: false, is_held: false, .. } => {
                 let latency_ms = 0;
                 affected.into_iter().for_each(|segment| network.schedule(latency_ms, segment));
             }
         }
+    }
+
+    /// Returns whether one of `clients` has a connection open to one of `servers` that has lost a segment.
+    pub(crate) fn has_stalled_connection(&self, clients: &[String], servers: &[String]) -> bool {
+        let network = lock(&self.0);
+        let is_among = |host: HostIndex, names: &[String]| names.iter().any(|name| **name == *network.hosts[host]);
+        network.stalled.values().any(|(client, server)| is_among(*client, clients) && is_among(*server, servers))
     }
 
     /// Returns how many segments are in flight or held between two hosts.
@@ -408,6 +428,7 @@ impl Drop for Stream {
     fn drop(&mut self) {
         let mut network = lock(&self.tcp.0);
         // After a reset, the other end needs no notice.
+        network.stalled.remove(&self.id);
         let Some(socket) = network.sockets.remove(&self.id).filter(|socket| !socket.is_reset) else {
             return;
         };

@@ -17,6 +17,7 @@
 
 mod backup;
 mod checks;
+mod drain;
 mod faults;
 mod load;
 mod regions;
@@ -50,6 +51,10 @@ const STAGE_LIMIT_MS: u64 = 180_000;
 /// How long the nodes and Regions may take to agree once the operator has finished.
 const SETTLE_LIMIT_MS: u64 = 10_000;
 
+/// How often the first attempt at a Region's removal may outlast the faults at its drain, and for how long it then runs.
+const PATIENT_REMOVAL_PERCENT: u64 = 75;
+const PATIENT_REMOVAL_MS: u64 = 5_000;
+
 /// Returns a finding of the `disaster` check.
 fn finding(message: impl std::fmt::Display) -> Finding {
     Finding::new(CHECK, message)
@@ -62,6 +67,8 @@ struct Drill {
     /// Whether this is the worst case of a log loss: the first Region loses revocations that the others have received,
     /// restarts cut off from all of them, and is asked to change the same users again.
     loses_revocations: bool,
+    /// The victim's state at the moment at which a first attempt at its removal drained it.
+    drained: Option<Arc<State>>,
     rng: SeededRng,
     load: Rc<Load>,
 }
@@ -91,7 +98,7 @@ impl Run {
         drop(self.operator.start(&mut self.hosts, load.clone().run()));
         self.advance_by(rng.between(1_000, 2_000));
         let loses_revocations = is_log_loss && targets_first_region;
-        let mut drill = Drill { disaster, victim, loses_revocations, rng, load };
+        let mut drill = Drill { disaster, victim, loses_revocations, drained: None, rng, load };
         self.strike(&mut drill)?;
 
         let link_rng = &mut SeededRng::new(seed, "rebuilt links");
@@ -151,11 +158,7 @@ impl Run {
 
     /// Runs the procedure twice, to test that it can be repeated: first under load and faults, and then without them.
     fn recover(&mut self, drill: &mut Drill) -> Result<(), Finding> {
-        // Interrupt the first attempt at a random time. Its result does not matter.
-        let time_limit = Duration::from_millis(drill.rng.between(20, 1_500));
-        let procedure = self.procedure(drill);
-        let first_attempt = async move { tokio::time::timeout(time_limit, procedure).await.is_ok() };
-        let has_finished = self.run_under_faults(&mut drill.rng, first_attempt)?;
+        let has_finished = self.make_first_attempt(drill)?;
         self.trace.line("operator", format_args!("the first attempt ended on its own: {has_finished}"));
 
         self.reconnect_rebuilt_region();
@@ -168,6 +171,7 @@ impl Run {
         recovered.map_err(|cause| finding(format_args!("the recovery failed: {cause}")))?;
 
         if drill.disaster == Disaster::RegionRemoval {
+            self.check_drain_complete(drill)?;
             self.destroy_region(drill.victim);
         }
         // A Region whose quorum was forced has one node, so the operator adds more.
@@ -176,6 +180,28 @@ impl Run {
             self.wait_for(STAGE_LIMIT_MS, Self::check_membership_settled)?;
         }
         Ok(())
+    }
+
+    /// Runs the procedure under faults, and interrupts it at a random time. Returns whether it had ended by then, with
+    /// whatever result.
+    fn make_first_attempt(&mut self, drill: &mut Drill) -> Result<bool, Finding> {
+        let is_drain = drill.disaster == Disaster::RegionRemoval;
+        let mut limit_ms = drill.rng.between(20, 1_500);
+        if is_drain {
+            self.delay_last_messages(drill);
+            if drill.rng.percent(PATIENT_REMOVAL_PERCENT) {
+                limit_ms = PATIENT_REMOVAL_MS;
+            }
+        }
+
+        let procedure = self.procedure(drill);
+        let attempt = async move { tokio::time::timeout(Duration::from_millis(limit_ms), procedure).await.is_ok() };
+        let result = self.operator.start(&mut self.hosts, attempt);
+        if is_drain {
+            self.strike_at_drain(drill, limit_ms);
+        }
+        self.disturb(&mut drill.rng);
+        self.wait_for_operator(result)
     }
 
     /// Returns the part of the procedure that runs on a cluster in which every remaining Region has a leader.

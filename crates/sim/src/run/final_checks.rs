@@ -19,8 +19,10 @@ use keyrum_lab::history_checks::untested_settings;
 use keyrum_lab::scenario::Origin;
 use keyrum_lab::state_checks::exercised::RunMetrics;
 use keyrum_lab::state_checks::one_history::NodeHistory;
-use keyrum_lab::state_checks::{Finding, channels, deletion_waits, exercised, integrity, never_twice, one_history};
-use keyrum_state::{Event, FamilyChange, State};
+use keyrum_lab::state_checks::{
+    Finding, channels, deletion_waits, exercised, integrity, never_twice, one_history, rotations,
+};
+use keyrum_state::{Event, FamilyChange, Feature, State};
 use keyrum_types::{LogIndex, NodeId, RotationKind};
 
 use super::{RUN, Run, describe};
@@ -72,6 +74,13 @@ impl Run {
             histories.push((state, merged));
         }
         self.check_audit_trails();
+
+        // Below this feature level, a key that rotates late keeps its schedule, and so may soon rotate again.
+        let first_level = self.scenario.limits().feature_level;
+        if are_all_complete && first_level.is_none_or(|level| Feature::OverdueRotationRestartsPeriod.applies_at(level))
+        {
+            self.findings.extend(rotations::check(histories.iter().map(|(_, history)| history.values())));
+        }
 
         // Then check across Regions: each message was applied exactly once, and deletions kept their waiting periods.
         if self.has_families() && are_all_complete {

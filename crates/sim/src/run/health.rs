@@ -38,6 +38,9 @@ use crate::network::link_faults::LinkFault;
 /// this fraction of the time for which the followers promise not to vote. See `consensus/src/election/timing.rs`.
 const CLOCK_RATE_RATIO_MIN: f64 = 6.0 / 7.0;
 
+/// How long all nodes of a Region must have followed one leader, so that each has caught up and accepts deliveries.
+const SETTLED_MS: u64 = 1_000;
+
 /// The state of the checks. Regions are identified by their indexes.
 #[derive(Default)]
 pub(super) struct HealthChecks {
@@ -177,8 +180,27 @@ impl Run {
         LinkState {
             latency_ms: latencies.max().unwrap_or(0),
             is_disrupted: window_ms.is_none() || self.check_membership_settled().is_err() || sender.is_unstable,
+            is_clear: !has_other_fault && self.is_way_clear(from, to),
             allowance_ms: self.settling_allowance_ms + window_ms.unwrap_or(0),
         }
+    }
+
+    /// Returns whether all nodes of two Regions have settled on a leader, and nothing between them is stalled or held.
+    fn is_way_clear(&self, from: usize, to: usize) -> bool {
+        // The reference model's holds are not in the plan.
+        if self.is_holding_for_model() {
+            return false;
+        }
+
+        let is_settled = |region: usize| {
+            let size = self.inventory.nodes_in(region).len();
+            let health = self.health.as_ref().and_then(|checks| checks.regions.get(&region));
+            let quorum = health.and_then(|health| health.elections.stable_quorum(self.time.ms(), SETTLED_MS, size));
+            quorum.is_some_and(|nodes| nodes.len() == size)
+        };
+        let [near, far] = [from, to]
+            .map(|region| Vec::from_iter(self.inventory.nodes_in(region).into_iter().map(NodeLocation::host)));
+        is_settled(from) && is_settled(to) && !self.network.tcp.has_stalled_connection(&near, &far)
     }
 
     pub(super) fn check_identity_order(&mut self) -> Result<(), Finding> {

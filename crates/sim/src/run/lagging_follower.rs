@@ -38,6 +38,17 @@ impl Run {
                 }
                 Ok(())
             }
+            LagRequest::HoldAtProposal(region, reply, held_until_in_effect) => {
+                let Some(follower) = self.draw_spare_follower(region) else { return Ok(()) };
+                self.wait_until_applied(region)?;
+                let _ = reply.send(follower);
+
+                // The hold catches the proposal in flight, because nothing arrives in the step in which it is sent.
+                self.step_until("a follower has proposed nothing", |run| {
+                    held_until_in_effect.is_closed() || run.is_proposing(follower)
+                })?;
+                self.block_peers_of(follower, LinkFault::Hold)
+            }
             LagRequest::HoldRemoteTraffic(nodes, _held_until_in_effect) => {
                 self.wait_until_idle()?;
                 self.hold_remote_traffic(&nodes);
@@ -67,6 +78,11 @@ impl Run {
         }
     }
 
+    /// Returns whether any traffic or message is held at the model's request.
+    pub(super) fn is_holding_for_model(&self) -> bool {
+        self.link_faults.is_active(LAG_FAULT) || self.service_faults().iter().any(|faults| !faults.active().is_empty())
+    }
+
     /// Returns a follower without which its Region has a quorum.
     fn draw_spare_follower(&mut self, region: usize) -> Option<NodeLocation> {
         let followers = Vec::from_iter(self.inventory.peers_of(self.leader_of(region)?));
@@ -75,6 +91,11 @@ impl Run {
 
     fn applied_index(&self, node: NodeLocation) -> LogIndex {
         self.machine(node).process.borrow().running.as_ref().map_or(0, |running| *running.applied.borrow())
+    }
+
+    fn is_proposing(&self, node: NodeLocation) -> bool {
+        let process = self.machine(node).process.borrow();
+        process.running.as_ref().is_some_and(|running| running.group.status().proposing > 0)
     }
 
     /// Waits until each node of a Region has applied what any of them has applied now.

@@ -46,6 +46,7 @@ use crate::hosts::Hosts;
 use crate::key_stores::MockKeyStores;
 use crate::network::certificates::Certificates;
 use crate::network::link_faults::LinkFaultTable;
+use crate::network::tcp::LATENCY_MS_MAX;
 use crate::network::{SharedNetwork, SimNetwork};
 use crate::node::{ClusterContext, Machine};
 use crate::operator::{self, Operator};
@@ -453,7 +454,8 @@ impl RunSetup<'_> {
         recording: &Recording,
         tasks: &mut Vec<ClientTask>,
     ) -> Option<ActiveScript> {
-        let (run, requests) = ScriptRun::new(self.scenario, context)?;
+        let round_trip_ms = 2 * LATENCY_MS_MAX;
+        let (run, requests) = ScriptRun::new(self.scenario, context, round_trip_ms)?;
 
         let script = run.clone();
         let policies_from_us = recording.policies_from_us.clone();

@@ -23,7 +23,7 @@ const SEEDS_MAX: u64 = 200;
 const SCENARIO_SEEDS_MAX: u64 = 16;
 
 /// The check that reports each bug in its scenario, `tests/planted/BUG.toml`.
-const EXPECTED_CHECKS: [(&str, &str); 40] = [
+const EXPECTED_CHECKS: [(&str, &str); 43] = [
     ("leader-restored", "linearizable"),
     ("requests-forgotten", "replicas-agree"),
     ("digest-skipped", "replicas-agree"),
@@ -64,6 +64,9 @@ const EXPECTED_CHECKS: [(&str, &str); 40] = [
     ("slow-unreachable-error", "conformance"),
     ("late-node-awaited", "conformance"),
     ("rotation-reported-briefly", "conformance"),
+    ("policy-read-unrecorded", "conformance"),
+    ("courier-retries-late", "delivery"),
+    ("drain-cut-short", "disaster"),
 ];
 
 /// The bugs that a search without a scenario must find too.
@@ -107,6 +110,7 @@ fn scenario_run(bug: PlantedBug, seed: u64) -> Run {
             | Bug::RotationReportedBriefly,
         ) => "model-with-regions",
         PlantedBug::InCode(Bug::GrantTokenIgnored | Bug::LateNodeAwaited) => "model-with-followers",
+        PlantedBug::InCode(Bug::PolicyReadUnrecorded) => "stale-caller-trusted",
         _ => bug.name(),
     };
     Run {

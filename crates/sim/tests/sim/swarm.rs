@@ -130,6 +130,28 @@ fn extended_a_hundred_seeds_find_each_promise_of_the_model() {
     }
 }
 
+/// Catches a reference model that holds no write between its reads and its commit, or skips something that it has read.
+#[test]
+fn extended_a_hundred_seeds_find_an_unrecorded_read() {
+    search_hundreds("policy-read-unrecorded", |swarm| {
+        swarm.text.contains("conformance = true") && swarm.choices["nodes"] != "1"
+    });
+}
+
+/// Catches a `delivery` check that allows for an election and a timeout where the courier only has to retry.
+#[test]
+fn extended_a_hundred_seeds_find_a_late_retry() {
+    search_hundreds("courier-retries-late", |swarm| swarm.choices["regions"] != "1");
+}
+
+/// Catches a drain that meets no fault, or whose last messages are not checked.
+#[test]
+fn extended_a_hundred_seeds_find_a_short_drain() {
+    search_hundreds("drain-cut-short", |swarm| {
+        swarm.choices.get("disaster").is_some_and(|name| name == "region-removal")
+    });
+}
+
 /// Catches a liveness phase that passes because it demands nothing.
 #[test]
 fn extended_a_slow_leader_must_serve_its_probes() {

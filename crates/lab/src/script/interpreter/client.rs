@@ -37,6 +37,8 @@ pub(super) struct ScriptClient<'s> {
     pub(super) api: RecordingClient,
     pub(super) rng: SeededRng,
     pub(super) variables: Variables,
+    /// How long the first call waits. It is 0 once a line has made a call, waited or injected a fault.
+    start_delay_ms: u64,
     /// The latest mismatch of the current `within` line, which is reported if the line times out.
     last_mismatch: Option<LineError>,
     /// How often the call of the current `within` line has had each result that it does not wait for.
@@ -53,6 +55,7 @@ impl<'s> ScriptClient<'s> {
             api: RecordingClient::new(run.context.hosts[0].clone(), recorder.clone(), number),
             rng: SeededRng::new(run.context.seed, &format!("{name} {number}")),
             variables,
+            start_delay_ms: 0,
             last_mismatch: None,
             earlier_results: BTreeMap::new(),
         }
@@ -114,6 +117,7 @@ impl<'s> ScriptClient<'s> {
                                 self.variables.clone(),
                             );
                             client.variables.insert("client".to_owned(), json!(number));
+                            client.start_delay_ms = client.rng.between(0, run.start_spread_ms);
                             run.running_clients.set(run.running_clients.get() + 1);
                             new_clients
                                 .borrow_mut()
@@ -131,6 +135,7 @@ impl<'s> ScriptClient<'s> {
     /// statement fails.
     async fn execute_statement(&mut self, statement: &Statement) -> Option<()> {
         let run = self.run;
+        self.delay_start(&statement.action).await;
         let start_us = self.run.context.recorder.now_us();
         let result = match statement.within {
             None => self.execute_action(statement).await,
@@ -144,6 +149,18 @@ impl<'s> ScriptClient<'s> {
                 Some(())
             }
             Err(error) => self.stop(statement, start_us, error),
+        }
+    }
+
+    /// Delays a client that begins with a call. Waits and faults keep their exact moments, because scripts use them to hit
+    /// a window, so a client that begins with one of those starts at once.
+    async fn delay_start(&mut self, next: &Action) {
+        if matches!(next, Action::Evaluate(_) | Action::Print(_) | Action::Expect(..) | Action::Wrap { .. }) {
+            return;
+        }
+        let delay_ms = std::mem::take(&mut self.start_delay_ms);
+        if delay_ms > 0 && matches!(next, Action::Call(_)) {
+            sleep(Duration::from_millis(delay_ms)).await;
         }
     }
 

@@ -58,14 +58,30 @@ impl Run {
 
     /// Cuts a Region that has just restarted from `others`, so that it serves clients before it learns what it has lost.
     pub(super) fn cut_off_rebuilt_region(&mut self, region: usize, others: &[usize], direction: Direction) {
-        let mut links = Vec::new();
         for near in self.inventory.nodes_in(region) {
             for &other in others {
                 self.trace.line(&near.host(), format_args!("starts cut off from {}", self.inventory.region(other)));
-                links.extend(self.inventory.nodes_in(other).into_iter().map(|far| cut_link(near, far, direction)));
             }
         }
+        let links = self.links_between(region, others, direction, LinkFault::Drop);
         self.link_faults.inject(REBUILT_REGION_CUT, links, &self.network);
+    }
+
+    /// Returns a fault on each link between a Region and `others`.
+    pub(super) fn links_between(
+        &self,
+        region: usize,
+        others: &[usize],
+        direction: Direction,
+        fault: LinkFault,
+    ) -> Vec<FaultedLink> {
+        let mut links = Vec::new();
+        for near in self.inventory.nodes_in(region) {
+            for far in others.iter().flat_map(|other| self.inventory.nodes_in(*other)) {
+                links.push(FaultedLink { near: near.host(), far: far.host(), direction, fault });
+            }
+        }
+        links
     }
 
     pub(super) fn reconnect_rebuilt_region(&mut self) {

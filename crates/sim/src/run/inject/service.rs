@@ -49,7 +49,7 @@ impl Run {
 
     /// Returns the table of each Region. Every simulated machine has the same list. It is empty unless the scenario has
     /// reference models, or a fault whose kind belongs to `Component::Api`, as every kind with an `Effect::Service` must.
-    fn service_faults(&self) -> &[Arc<Faults>] {
+    pub(crate) fn service_faults(&self) -> &[Arc<Faults>] {
         &self.machines[0].cluster.service_faults
     }
 }
