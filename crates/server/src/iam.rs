@@ -189,7 +189,9 @@ pub(crate) async fn execute(
                 Refusal::TooManyIdentities { .. } => conflict("LimitExceeded", message),
                 Refusal::NotReconciled { .. } => conflict("KeyrumNotReconciled", message),
                 Refusal::IdentityIdTaken { .. } => conflict("EntityAlreadyExists", message),
-                Refusal::InvalidIdentity { .. } if matches!(request.name(), "DeletePolicy" | "DeleteGroup") => {
+                Refusal::InvalidIdentity { .. }
+                    if matches!(request.name(), "DeletePolicy" | "DeleteGroup" | "DeleteRole") =>
+                {
                     conflict("DeleteConflict", message)
                 }
                 Refusal::InvalidIdentity { .. } => invalid_input(message),

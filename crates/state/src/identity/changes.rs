@@ -176,7 +176,24 @@ pub(crate) fn change(
     for (name, revision) in based_on {
         state.check_revision(name, *revision)?;
     }
+
+    // The request has checked this too, but a profile that it did not read may have got the role since.
+    if let Some(name) = deleted
+        && state.has(Feature::RolesStayInProfiles)
+        && is_in_instance_profile(state, name)
+    {
+        return Err(invalid(name, "it is in an instance profile"));
+    }
     replace(state, deleted, identity, Writer::IamApi)
+}
+
+fn is_in_instance_profile(state: &State, name: &IdentityName) -> bool {
+    let Some(Identity::Role(role)) = state.identity(name).map(|record| &record.identity) else {
+        return false;
+    };
+    let mut profiles = state.identities_like(IdentityName::InstanceProfile(role.account, String::new()));
+    profiles
+        .any(|each| matches!(each, Identity::InstanceProfile(profile) if profile.role_id.as_ref() == Some(&role.id)))
 }
 
 /// Decides `SeedIdentities`.

@@ -136,6 +136,8 @@ pub enum Feature {
     StoredServiceNames,
     /// A role's path alone shows whether it is service-linked, also if the role is not declared.
     ServiceLinkedPaths,
+    /// An IAM request cannot delete a role that an earlier entry has added to an instance profile.
+    RolesStayInProfiles,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
@@ -208,7 +210,8 @@ impl Feature {
             | Self::ExactPolicySpelling
             | Self::ReservedAliasesIgnoreCase
             | Self::StoredServiceNames
-            | Self::ServiceLinkedPaths => const { supported(20) },
+            | Self::ServiceLinkedPaths
+            | Self::RolesStayInProfiles => const { supported(20) },
         }
     }
 

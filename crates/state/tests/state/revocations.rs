@@ -102,6 +102,17 @@ fn permissive_cluster() -> [TestRegion; 3] {
     [home, first, second]
 }
 
+/// Catches a DeleteRole that succeeds although an AddRoleToInstanceProfile has overtaken it.
+#[test]
+fn a_role_in_an_instance_profile_cannot_be_deleted() {
+    let [mut home, ..] = permissive_cluster();
+    let role = IdentityName::Role(account(1), "ops".to_owned());
+    assert!(!write(&mut home, Some(role.clone()), None));
+
+    assert!(write(&mut home, Some(IdentityName::InstanceProfile(account(1), "ops".to_owned())), None));
+    assert!(write(&mut home, Some(role), None));
+}
+
 /// Returns the requests that a Region allows.
 fn allowed(state: &State) -> BTreeSet<String> {
     let caller = |arn: String, unique_id: String, access_key: &str| {
