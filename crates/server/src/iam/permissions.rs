@@ -1,6 +1,6 @@
 //! The IAM operations on the inline policies, attached policies and permissions boundary of a user, role or group.
 
-use keyrum_state::{Identity, POLICIES_CHARS_MAX, PolicyArn, Role, User, policy_length};
+use keyrum_state::{Identity, IdentityName, POLICIES_CHARS_MAX, PolicyArn, Role, User, policy_length};
 
 use super::call::{Call, IamResult, encoded_document, no_such_policy, parse_policy_arn};
 use super::entity::Permissions;
@@ -72,8 +72,11 @@ pub(super) fn delete_inline(call: &mut Call<'_, '_>) -> IamResult {
 }
 
 /// Returns the ARN under which a managed policy is attached, or the error for a policy that does not exist.
-pub(super) fn attachable(call: &Call<'_, '_>, arn: &str) -> Result<String, ApiError> {
-    parse_policy_arn(arn)?;
+pub(super) fn attachable(call: &mut Call<'_, '_>, arn: &str) -> Result<String, ApiError> {
+    // If the policy is deleted before this write commits, the request runs again and finds it missing.
+    if let PolicyArn { account: Some(account), name, .. } = parse_policy_arn(arn)? {
+        call.transaction.get(IdentityName::Policy(account, name.to_owned()));
+    }
     if call.state.is_unevaluated_policy(arn) {
         tracing::warn!(
             policy = ?arn,

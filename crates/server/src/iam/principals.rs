@@ -51,7 +51,7 @@ pub(super) fn create_role(call: &mut Call<'_, '_>) -> IamResult {
     put_and_describe(call, Identity::Role(role))
 }
 
-fn initial_settings(call: &Call<'_, '_>) -> Result<IamSettings, ApiError> {
+fn initial_settings(call: &mut Call<'_, '_>) -> Result<IamSettings, ApiError> {
     let boundary = call.optional("PermissionsBoundary").map(|arn| permissions::attachable(call, arn));
     Ok(IamSettings { boundary_arn: boundary.transpose()?, ..IamSettings::default() })
 }
