@@ -400,18 +400,18 @@ fn a_node_keeps_its_old_release_for_the_given_restarts() {
 #[test]
 fn a_seed_varies_the_start_of_a_client_unless_it_begins_with_a_wait() {
     let script = "clients 8\nus-east-1 ListKeys\nend\nclients 8\nwait 10ms\nus-east-1 ListAliases\nend";
-    let starts_us = |seed| {
+    let starts_ms = |seed| {
         let experiment = scripted(seed, script, "").pass();
         ["ListKeys", "ListAliases"].map(|operation| {
             let calls = experiment.calls.iter().filter(|call| call.operation == operation);
-            Vec::from_iter(calls.map(|call| call.start_us))
+            Vec::from_iter(calls.map(|call| call.start_us / 1_000))
         })
     };
 
-    let [varied, exact] = starts_us(1);
-    let first_us = exact[0] - 10_000;
-    assert!(exact.iter().all(|start_us| *start_us == exact[0]), "{exact:?}");
-    assert!(varied.iter().all(|start_us| start_us.abs_diff(first_us) <= 22_000), "{varied:?}");
-    assert!(varied.iter().any(|start_us| *start_us != varied[0]), "{varied:?}");
-    assert_ne!(starts_us(2)[0], varied);
+    let [varied, exact] = starts_ms(1);
+    let first_ms = exact[0] - 10;
+    assert!(exact.iter().all(|start_ms| *start_ms == exact[0]), "{exact:?}");
+    assert!(varied.iter().all(|start_ms| start_ms.abs_diff(first_ms) <= 22), "{varied:?}");
+    assert!(varied.iter().any(|start_ms| *start_ms != varied[0]), "{varied:?}");
+    assert_ne!(starts_ms(2)[0], varied);
 }

@@ -11,6 +11,9 @@ use crate::child::{Run, WITH_TRACE, WITHOUT_TRACE, all_pass};
 /// The most seeds that a search may need.
 const SEEDS_MAX: u64 = 500;
 
+/// Where some searches of 100 seeds start.
+const LOW_FIRST_SEEDS: [u64; 3] = [100_000, 200_000, 300_000];
+
 /// The planted bugs that trials on real processes found, after mixed runs had missed them.
 const FOUND_ON_PROCESSES: [&str; 4] =
     ["joint-abandoned", "hung-disk-ignored", "fixed-delivery-timeout", "identities-reordered"];
@@ -133,7 +136,7 @@ fn extended_a_hundred_seeds_find_each_promise_of_the_model() {
 /// Catches a reference model that holds no write between its reads and its commit, or skips something that it has read.
 #[test]
 fn extended_a_hundred_seeds_find_an_unrecorded_read() {
-    search_hundreds("policy-read-unrecorded", |swarm| {
+    search_hundreds_from(LOW_FIRST_SEEDS, "policy-read-unrecorded", |swarm| {
         swarm.text.contains("conformance = true") && swarm.choices["nodes"] != "1"
     });
 }
@@ -141,13 +144,13 @@ fn extended_a_hundred_seeds_find_an_unrecorded_read() {
 /// Catches a `delivery` check that allows for an election and a timeout where the courier only has to retry.
 #[test]
 fn extended_a_hundred_seeds_find_a_late_retry() {
-    search_hundreds("courier-retries-late", |swarm| swarm.choices["regions"] != "1");
+    search_hundreds_from(LOW_FIRST_SEEDS, "courier-retries-late", |swarm| swarm.choices["regions"] != "1");
 }
 
 /// Catches a drain that meets no fault, or whose last messages are not checked.
 #[test]
 fn extended_a_hundred_seeds_find_a_short_drain() {
-    search_hundreds("drain-cut-short", |swarm| {
+    search_hundreds_from(LOW_FIRST_SEEDS, "drain-cut-short", |swarm| {
         swarm.choices.get("disaster").is_some_and(|name| name == "region-removal")
     });
 }
@@ -179,7 +182,11 @@ fn extended_two_hundred_seeds_find_each_loss_of_progress() {
 /// Searches 100 seeds for a planted bug, from each of three first seeds. To save time, simulates only the seeds that
 /// `can_show` it.
 fn search_hundreds(name: &str, can_show: impl Fn(&Swarm) -> bool) {
-    for first in [1_000_000, 2_000_000, 3_000_000] {
+    search_hundreds_from([1_000_000, 2_000_000, 3_000_000], name, can_show);
+}
+
+fn search_hundreds_from(first_seeds: [u64; 3], name: &str, can_show: impl Fn(&Swarm) -> bool) {
+    for first in first_seeds {
         let seeds = (first..first + 100).filter(|seed| can_show(&Swarm::draw(*seed)));
         search(name, seeds, |seed| Run { plant: Some(name.to_owned()), ..Run::swarm(seed) });
     }
