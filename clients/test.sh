@@ -14,7 +14,7 @@ cd "$(dirname "$0")"
 tools=${CARGO_TARGET_DIR:-$PWD/../target}/clients
 
 # The gate runs these files of node/test, and the Python tests that have the marker `gate`.
-gate_files=(cluster control environment explore failover workloads)
+gate_files=(causes cluster control environment explore failover workloads)
 
 scope=${1:-all}
 case $scope in

@@ -8,8 +8,7 @@ import type { FailoverOptions, Session, Workload } from './index.js';
 /**
  * The private parts of each cluster that its fixture drives.
  * @type {WeakMap<Cluster, {
- *   roles: Roles, tests: RunningTests, review: Review, diagnose: (errors: any[]) => Promise<string[]>,
- *   report: (causes: string[] | Promise<string[]>) => Promise<string>,
+ *   roles: Roles, tests: RunningTests, review: Review, report: (errors: any[]) => Promise<string>,
  *   printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>
  * }>}
  */
@@ -17,8 +16,7 @@ declare const fixtureParts: WeakMap<Cluster, {
     roles: Roles;
     tests: RunningTests;
     review: Review;
-    diagnose: (errors: any[]) => Promise<string[]>;
-    report: (causes: string[] | Promise<string[]>) => Promise<string>;
+    report: (errors: any[]) => Promise<string>;
     printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>;
 }>;
 /**
@@ -476,9 +474,10 @@ declare class Cluster {
     /** Returns the last 40 lines of the cluster's output. Under `keyrum lab explore`, the output is empty. */
     output(): string;
     /**
-     * Returns the text that `useCluster` prints after a failed test: the causes that Keyrum knows, the recent KMS calls,
-     * the active faults, the faults of scopes that have ended, and the end of the cluster's output.
+     * Returns the text that `useCluster` prints after a failed test: the cause, the recent KMS calls, the faults, and the
+     * end of the cluster's output.
+     * @param {unknown} [error] The error to explain.
      * @returns {Promise<string>}
      */
-    report(): Promise<string>;
+    report(error?: unknown): Promise<string>;
 }

@@ -15,7 +15,7 @@ const { assertFailover } = require('./failover.js');
 const { auditDirectory, extractRole, hasUpstream } = require('./flags.js');
 const { InjectedFaults } = require('./injected-faults.js');
 const { findProgram } = require('./program.js');
-const { diagnose, report } = require('./report.js');
+const { diagnose, format } = require('./report.js');
 const { Review } = require('./review.js');
 const { issuedPaths } = require('./role-url.js');
 const { Roles, sessionVariables } = require('./roles.js');
@@ -46,8 +46,7 @@ const WITHOUT_CALLBACK = ['advance', 'heal', 'reset', 'restart', 'restore', 'res
 /**
  * The private parts of each cluster that its fixture drives.
  * @type {WeakMap<Cluster, {
- *   roles: Roles, tests: RunningTests, review: Review, diagnose: (errors: any[]) => Promise<string[]>,
- *   report: (causes: string[] | Promise<string[]>) => Promise<string>,
+ *   roles: Roles, tests: RunningTests, review: Review, report: (errors: any[]) => Promise<string>,
  *   printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>
  * }>}
  */
@@ -101,8 +100,7 @@ class Cluster {
       roles: this.#roles,
       tests: this.#tests,
       review: this.#review,
-      diagnose: (errors) => this.#diagnose(errors),
-      report: (causes) => this.#report(causes),
+      report: (errors) => this.#report(errors),
       printEnvironment: (env) =>
         this.#run(['env', '--json'], { ...env, KEYRUM_DATA: this.environment.KEYRUM_DATA, [EXACT]: '1' }),
     });
@@ -646,7 +644,7 @@ class Cluster {
     const { kmsOnly, allServices, ...settings } = { ...named('mode', mode), ...named('mode', options) };
     const services = { kms_only: kmsOnly, all_services: allServices };
     const fault = { mode: 'unavailable', ...services, ...settings, fault: 'outage', region };
-    return this.#inject(fault, `outage of ${region} (${fault.mode})`, callback);
+    return this.#inject(fault, callback);
   }
 
   /**
@@ -676,7 +674,7 @@ class Cluster {
   async lag(...more) {
     const [callback, region] = extractCallback(more);
     const only = named('region', region);
-    return this.#inject({ ...only, fault: 'lag' }, `lag in ${only.region ?? 'all Regions'}`, callback);
+    return this.#inject({ ...only, fault: 'lag' }, callback);
   }
 
   /**
@@ -706,17 +704,16 @@ class Cluster {
   async hold(...more) {
     const [callback, key] = extractCallback(more);
     const only = named('key', key);
-    return this.#inject({ ...only, fault: 'hold' }, only.key ? `hold of ${only.key}` : 'hold', callback);
+    return this.#inject({ ...only, fault: 'hold' }, callback);
   }
 
   /**
    * Injects a fault through the control API, for the duration of a scope.
    * @param {object} fault
-   * @param {string} description The fault's name in a report.
    * @param {((scope: FaultScope) => unknown) | undefined} callback
    */
-  async #inject(fault, description, callback) {
-    return this.#injected.run(await this.#request('POST', 'faults', fault), async () => description, callback);
+  async #inject(fault, callback) {
+    return this.#injected.run(await this.#request('POST', 'faults', fault), async () => true, callback);
   }
 
   /**
@@ -954,26 +951,27 @@ class Cluster {
   }
 
   /**
-   * Returns the text that `useCluster` prints after a failed test: the causes that Keyrum knows, the recent KMS calls,
-   * the active faults, the faults of scopes that have ended, and the end of the cluster's output.
+   * Returns the text that `useCluster` prints after a failed test: the cause, the recent KMS calls, the faults, and the
+   * end of the cluster's output.
+   * @param {unknown} [error] The error to explain.
    * @returns {Promise<string>}
    */
-  async report() {
-    return this.#report(this.#diagnose());
-  }
-
-  /** @param {string[] | Promise<string[]>} causes */
-  async #report(causes) {
-    if (!this.#facts) return 'The cluster is not running.\n';
-    // The explorer takes new output for the application's own.
-    const isDetailed = !this.#isAttached;
-    const [output, project] = [this.output(), this.#facts.project];
-    return report(this.endpoint, { causes, endedFaults: this.#injected.ended, output, project, isDetailed });
+  async report(error) {
+    return this.#report(error === undefined ? undefined : [error]);
   }
 
   /** @param {any[]} [errors] The errors of a failed test. */
-  async #diagnose(errors) {
-    return this.#facts && !this.#isAttached ? diagnose(this.endpoint, this.#injected.interruptedBy(errors)) : [];
+  async #report(errors) {
+    if (!this.#facts) return 'The cluster is not running.\n';
+    const { project } = this.#facts;
+    const sections = await diagnose(this.endpoint, errors ?? [], this.#injected.interruptedBy(errors));
+
+    const output = this.output();
+    return format([
+      ...sections,
+      { title: 'project', lines: project && !output.includes(project) ? [project] : [] },
+      { title: 'dev', lines: output ? output.split('\n') : [] },
+    ]);
   }
 }
 

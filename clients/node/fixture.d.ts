@@ -24,9 +24,10 @@ export type Fixture = {
      */
     endTest: Hook;
     /**
-     * Call it after a failed test.
+     * Call it after a failed test, with any
+     * errors that the framework has not recorded yet.
      */
-    printReport: Hook;
+    printReport: (context?: any, errors?: unknown[]) => Promise<void>;
     /**
      * Call it after other hooks have cleaned up.
      * It fails in strict mode if the test has a notice.

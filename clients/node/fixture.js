@@ -33,7 +33,8 @@ const { Summary } = require('./summary.js');
  * @property {Cluster} cluster
  * @property {number} timeout The timeout for a hook that waits for the cluster, in milliseconds.
  * @property {Hook} endTest Call it before other hooks clean up. Further calls do nothing.
- * @property {Hook} printReport Call it after a failed test.
+ * @property {(context?: any, errors?: unknown[]) => Promise<void>} printReport Call it after a failed test, with any
+ *   errors that the framework has not recorded yet.
  * @property {(context: any, outcome: Outcome) => Promise<void>} reviewTest Call it after other hooks have cleaned up.
  *   It fails in strict mode if the test has a notice.
  */
@@ -155,7 +156,7 @@ class TestCluster {
  */
 function fixture(options, hooks, classify = () => 'alone', describe = () => ({ name: '' })) {
   const own = new TestCluster(options ?? {});
-  const { roles, tests, review, diagnose, report } = own.parts;
+  const { roles, tests, review, report } = own.parts;
   const summary = new Summary(review, own.reset === 'never');
   const timeout = Math.min((options?.startLimit ?? START_LIMIT) + HOOK_MARGIN, TIMEOUT_MAX);
 
@@ -166,7 +167,7 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
   // An earlier hook may create what the cluster needs, such as a seed file, so only the second attempt can fail.
   hooks.first?.('beforeAll', () => holdRequests(own.setUp()).catch(() => {}), timeout);
 
-  /** @type {Map<unknown, TestInfo & { isPrepared: boolean, end?: () => Promise<void>, causes?: string[] }>} */
+  /** @type {Map<unknown, TestInfo & { isPrepared: boolean, end?: () => Promise<void>, report?: string }>} */
   const begun = new Map();
   /** @type {Hook} */
   const beginTest = async (context) => {
@@ -217,12 +218,13 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
 
     // A clean-up would change the calls, keys and faults that explain the failure.
     const errors = test.errors?.() ?? [];
-    if (errors.length > 0) test.causes = await diagnose(errors);
+    if (errors.length > 0 && !test.isInverted) test.report = await report(errors);
     await end();
   };
-  /** @type {Hook} */
-  const printReport = async (context) => {
-    process.stderr.write(await report(begun.get(context)?.causes ?? diagnose([])));
+  /** @type {Fixture['printReport']} */
+  const printReport = async (context, errors = []) => {
+    const test = begun.get(context);
+    process.stderr.write(test?.report ?? (await report([...(test?.errors?.() ?? []), ...errors])));
   };
   const reviewTest = summary.end.bind(summary);
   return { cluster: own.cluster, timeout, endTest, printReport, reviewTest };

@@ -227,6 +227,10 @@ export type Call = {
      * The request's sequence number.
      */
     number: number;
+    /**
+     * The request ID in the response.
+     */
+    requestId: string;
     operation: string;
     region: string;
     /**

@@ -112,6 +112,7 @@ const { findProgram } = require('./program.js');
  * A recorded KMS request. It contains no secrets.
  * @typedef {object} Call
  * @property {number} number The request's sequence number.
+ * @property {string} requestId The request ID in the response.
  * @property {string} operation
  * @property {string} region
  * @property {string | null} key The key ID, ARN or alias, as the request names it.

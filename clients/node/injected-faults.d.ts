@@ -6,14 +6,12 @@ export type Injected = {
     warning?: string;
 };
 export type Callback = ((scope: FaultScope) => unknown) | undefined;
+/** @import { Cluster, FaultScope, Scope } from './index.js' */
+/** @typedef {{ number: number, warning?: string }} Injected The response to an injection. */
+/** @typedef {((scope: FaultScope) => unknown) | undefined} Callback */
 declare class InjectedFaults {
     #private;
     warnings: PendingWarnings;
-    /**
-     * Descriptions of the fault scopes that have ended since the last reset or restore.
-     * @type {string[]}
-     */
-    ended: string[];
     /**
      * @param {Pick<Cluster, 'endpoint' | 'isRunning' | 'faults'>} cluster
      * @param {() => unknown} currentServer Returns a value that changes when the cluster is stopped or started.
@@ -37,8 +35,8 @@ declare class InjectedFaults {
     /**
      * Runs the scope of a fault. It clears the fault's number only if no later scope has that number.
      * @param {Injected} injected
-     * @param {() => Promise<string | undefined>} describe Returns the fault's name in a report, unless it has ended.
+     * @param {() => Promise<boolean>} isActive Returns false if the number may belong to another fault by now.
      * @param {Callback} callback
      */
-    run({ number, warning }: Injected, describe: () => Promise<string | undefined>, callback: Callback): Promise<any>;
+    run({ number, warning }: Injected, isActive: () => Promise<boolean>, callback: Callback): Promise<any>;
 }

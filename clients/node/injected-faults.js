@@ -11,17 +11,9 @@ const { PendingWarnings } = require('./warnings.js');
 
 /** @typedef {((scope: FaultScope) => unknown) | undefined} Callback */
 
-/** How many ended fault scopes a report shows. */
-const ENDED_FAULTS_SHOWN = 10;
-
 class InjectedFaults {
   /**
-   * Descriptions of the fault scopes that have ended since the last reset or restore.
-   * @type {string[]}
-   */
-  ended = [];
-  /**
-   * Those of the faults whose callbacks have thrown.
+   * The faults whose callbacks have thrown since the last reset or restore.
    * @type {{ number: number, error: any }[]}
    */
   #interrupted = [];
@@ -45,7 +37,6 @@ class InjectedFaults {
 
   /** Forgets the faults that have ended. */
   forget() {
-    this.ended = [];
     this.#interrupted = [];
   }
 
@@ -68,28 +59,27 @@ class InjectedFaults {
    * @param {Callback} callback
    */
   runReusable(injected, kind, mustMatch, callback) {
-    const describe = async () => {
+    const isActive = async () => {
       // Once such a fault has ended, the cluster gives its number to the next fault.
       const faults = await this.#cluster.faults();
       const own = faults.find(({ number, fault }) => number === injected.number && fault === kind);
       if (mustMatch && own) await this.warnings.end(own.number, 'check its filters');
-      return own?.description;
+      return Boolean(own);
     };
-    return this.run(injected, describe, callback);
+    return this.run(injected, isActive, callback);
   }
 
   /**
    * Runs the scope of a fault. It clears the fault's number only if no later scope has that number.
    * @param {Injected} injected
-   * @param {() => Promise<string | undefined>} describe Returns the fault's name in a report, unless it has ended.
+   * @param {() => Promise<boolean>} isActive Returns false if the number may belong to another fault by now.
    * @param {Callback} callback
    */
-  run({ number, warning }, describe, callback) {
+  run({ number, warning }, isActive, callback) {
     const server = this.#currentServer();
     const scope = createScope(async () => {
       if (this.#currentServer() !== server || !this.#cluster.isRunning || this.#scopes.get(number) !== scope) return;
-      const description = await describe();
-      if (description !== undefined) await this.#clear(number, description);
+      if (await isActive()) await this.#clear(number);
     });
     this.#scopes.set(number, scope);
     this.warnings.set(number, warning);
@@ -100,20 +90,15 @@ class InjectedFaults {
     });
   }
 
-  /**
-   * @param {number} number
-   * @param {string} description
-   */
-  async #clear(number, description) {
+  /** @param {number} number */
+  async #clear(number) {
     await this.warnings.end(number);
     try {
       await request(this.#cluster.endpoint, 'DELETE', `faults/${number}`);
     } catch (error) {
       // `heal`, `reset` or `restore` has already cleared the fault.
-      if (hasStatus(error, 404)) return;
-      throw error;
+      if (!hasStatus(error, 404)) throw error;
     }
-    this.ended = [...this.ended, `fault ${number}: ${description}`].slice(-ENDED_FAULTS_SHOWN);
   }
 }
 

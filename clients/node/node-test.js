@@ -48,7 +48,10 @@ function useCluster(options) {
     ranAfterEach.add(test);
     // An error skips the remaining hooks, so this one follows those of the test.
     test.after(() => reviewTest(test, outcomeOf(test)));
-    await endTest(test).finally(() => (test.error ? printReport(test) : undefined));
+    // The runner records the error of an invariant only after this hook.
+    const violations = await endTest(test).then(() => [], (/** @type {unknown} */ error) => [error]);
+    if ((test.error || violations.length > 0) && !inverted.has(test)) await printReport(test, violations);
+    if (violations.length > 0) throw violations[0];
   });
   if (block) moveToStart(block.hooks.afterEach, entry);
   return cluster;
@@ -178,7 +181,7 @@ function outcomeOf(test) {
 function describeTest(test) {
   // The runner wraps each error. A failed subtest has been reported on its own.
   const errors = () => (test.error && test.error.failureType !== 'subtestsFailed' ? [test.error.cause] : []);
-  return { name: test.fullName, errors };
+  return { name: test.fullName, errors, isInverted: inverted.has(test) };
 }
 
 exports.useCluster = useCluster;

@@ -1,30 +1,22 @@
 declare const _exports: {
     diagnose: typeof diagnose;
-    report: typeof report;
+    format: typeof format;
 };
 export = _exports;
+export type Section = {
+    title: string;
+    lines: string[];
+};
 /**
- * Returns what the cluster knows about the cause of a failed test. A dead cluster knows nothing.
+ * Returns the cluster's sections about a failed test. A failed query is reported in a section.
  * @param {string} endpoint
+ * @param {unknown[]} errors The test's errors.
  * @param {number[]} faults The numbers of the faults that were active when the test failed, but have ended since.
- * @returns {Promise<string[]>}
+ * @returns {Promise<Section[]>}
  */
-declare function diagnose(endpoint: string, faults: number[]): Promise<string[]>;
+declare function diagnose(endpoint: string, errors: unknown[], faults: number[]): Promise<Section[]>;
 /**
- * Returns the causes, the cluster's recent calls, its faults and the end of its output. A failed query is reported in
- * the text.
- * @param {string} endpoint
- * @param {object} parts
- * @param {string[] | Promise<string[]>} parts.causes
- * @param {string[]} parts.endedFaults Descriptions of the faults whose scopes have ended.
- * @param {string} parts.output
- * @param {string | undefined} parts.project The path of the project file.
- * @param {boolean} parts.isDetailed Whether to show the messages of failed calls, and collapse repeated calls.
+ * Returns the text of the sections that have lines.
+ * @param {Section[]} sections
  */
-declare function report(endpoint: string, { causes: diagnosis, endedFaults, output, project, isDetailed }: {
-    causes: string[] | Promise<string[]>;
-    endedFaults: string[];
-    output: string;
-    project: string | undefined;
-    isDetailed: boolean;
-}): Promise<string>;
+declare function format(sections: Section[]): string;

@@ -3,6 +3,7 @@ export type TestInfo = {
     name: string;
     errors?: () => any[];
     runnerFile?: string;
+    isInverted?: boolean;
 };
 /** The running tests of one cluster. */
 declare class RunningTests {

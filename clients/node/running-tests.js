@@ -14,8 +14,8 @@ const { failedAssertion, hasRaised, judge } = require('./verdict.js');
 
 /**
  * A framework's view of a test. `errors` is missing if the framework does not expose them. `runnerFile` is the file
- * that calls the test's function, if its name is not fixed.
- * @typedef {{ name: string, errors?: () => any[], runnerFile?: string }} TestInfo
+ * that calls the test's function, if its name is not fixed. `isInverted` marks a test that passes by failing.
+ * @typedef {{ name: string, errors?: () => any[], runnerFile?: string, isInverted?: boolean }} TestInfo
  */
 
 /** The property that marks an error from `mayFail`. It is enumerable, because Vitest reports only a copy. */

@@ -11,6 +11,7 @@ const { adjustCredentials } = require('./credentials.js');
 const { KeyrumError } = require('./errors.js');
 const { recordFailure } = require('./failed-calls.js');
 const { sendGuarded } = require('./guard.js');
+const { rememberFailure } = require('./request-ids.js');
 const { plainUrl, withPath } = require('./role-url.js');
 const { Roles } = require('./roles.js');
 const { AWS_HOST, DEAD_ENDPOINT, SERVICES } = require('./services.js');
@@ -128,6 +129,22 @@ function adjust(client) {
 
   const rolePath = adjustCredentials(config, () => destinationOf(config));
   client.middlewareStack.add(waitForCluster(config), { step: 'initialize' });
+  client.middlewareStack.add(rememberFailures, { step: 'initialize' });
+}
+
+/**
+ * A middleware that remembers failed requests for the report of a failed test.
+ * @param {any} next
+ */
+function rememberFailures(next) {
+  return async (/** @type {unknown} */ args) => {
+    try {
+      return await next(args);
+    } catch (error) {
+      rememberFailure(error);
+      throw error;
+    }
+  };
 }
 
 /**

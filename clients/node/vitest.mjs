@@ -65,7 +65,7 @@ export function useCluster(options) {
       if (!afterEach.includes(endTask)) afterEach.splice(0, Infinity, endTask, ...afterEach, endTask);
 
       // These run in reverse order. A test that skips itself may run no `afterEach` hooks.
-      onTestFailed(() => steps.printReport(task), steps.timeout);
+      if (!task.fails) onTestFailed(() => steps.printReport(task), steps.timeout);
       onTestFinished(() => void watched.delete(task));
       onTestFinished(() => steps.reviewTest(task, outcomeOf(task)), steps.timeout);
       onTestFinished(() => steps.endTest(task));
@@ -251,5 +251,5 @@ function outcomeOf({ result, fails }) {
 /** @param {import('vitest').RunnerTestCase} task */
 function describeTest(task) {
   const name = vitest.expect.getState().currentTestName ?? task.name;
-  return { name, errors: () => task.result?.errors ?? [] };
+  return { name, errors: () => task.result?.errors ?? [], isInverted: task.fails };
 }

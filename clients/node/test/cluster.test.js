@@ -141,7 +141,7 @@ test('an unknown role is marked, or rejected with enforcement', async (context) 
     (await open.calls()).map((call) => call.undeclaredRole),
     [role, null],
   );
-  assert.match(await open.report(), /CreateKey: 200 \(undeclared role .*typo\)\n +as .*assumed-role\/typo/);
+  assert.match(await open.report(), /CreateKey -> 200 \(undeclared role .*typo\)\n +as .*assumed-role\/typo/);
   assert.equal((await open.calls())[0].decision?.readMode, 'linearizable');
 });
 

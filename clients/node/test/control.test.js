@@ -204,7 +204,7 @@ test('a response can be reset or truncated', async () => {
 
 test('kill returns the name of the node, and the report lists it', async () => {
   assert.equal(await cluster.kill('eu-west-1/leader'), 'eu-west-1/1');
-  assert.match(await cluster.report(), /Active faults:\n {2}eu-west-1\/1: killed/);
+  assert.match(await cluster.report(), /keyrum faults:\n {2}eu-west-1\/1 is killed/);
 });
 
 // Catches a report that buries its cause, or loses the outage that an error has ended before a clean-up.
@@ -212,8 +212,8 @@ test('a report starts with the causes, shows messages and collapses repeated cal
   await assert.rejects(cluster.outage('us-east-1', () => listKeys().catch(() => listKeys())));
   await createKey();
   const report = await cluster.report();
-  assert.match(report, /^Likely causes:\n(.+\n)* {2}The outage of us-east-1 failed 2 requests/);
-  assert.match(report, /ListKeys: 503 .* \(2 times, until call 2\)\n {7}\S.*\n {2}3\. us-east-1 CreateKey: 200/);
+  assert.match(report, /^keyrum findings:\n(.+\n)* {2}The outage of us-east-1 failed 2 requests/);
+  assert.match(report, /ListKeys -> 503 .* \(2 times, until call 2\)\n {9}\S.*\n +3 +us-east-1 CreateKey -> 200/);
   assert.ok((await cluster.calls())[0].message);
 });
 

@@ -26,16 +26,14 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
   test(`${name} tests get an empty cluster, and a report if they fail`, async () => {
     const passed = await run(process.execPath, args, { AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'true' });
     assert.equal(passed.status, 0, passed.output);
-    assert.doesNotMatch(passed.output, /KMS calls|The cluster's output/);
+    assert.doesNotMatch(passed.output, /keyrum (calls|dev):/);
     const failed = await run(process.execPath, args, { FAIL: '1' });
     assert.equal(failed.status, 1, failed.output);
     assert.match(failed.output, /the requested failure/);
     assert.match(failed.output, /the invariant returned false/);
-    assert.match(failed.output, /KMS calls:\n.* eu-west-1 ListKeys: 503.*\(fault \d+\)/);
-    assert.match(failed.output, /Likely causes:\n.*The outage of eu-west-1 failed 1 request/);
-    assert.match(failed.output, /Active faults:\n.*lag/);
-    assert.match(failed.output, /Faults of scopes that have ended:\n.*outage/);
-    assert.match(failed.output, /The cluster's output ends with/);
+    assert.match(failed.output, /keyrum calls:\n.* eu-west-1 ListKeys -> 503.*\(fault \d+\)/);
+    assert.match(failed.output, /keyrum last request:\n(.+\n)* {2}The outage of eu-west-1 failed 1 request/);
+    assert.match(failed.output, /keyrum faults:\n.*lag.*\n.*eu-west-1.*\(active when the test failed\)/);
   });
 
   test(`${name} tests keep their module's clients on the current cluster and role`, async (context) => {

@@ -33,7 +33,7 @@ async function reportsOf(context, args) {
     if (body.output) tests[tests.length - 1].output = body.output;
     const error = { __type: 'DisabledException', message: 'the key is disabled' };
     response.statusCode = request.url === '/' ? 400 : 200;
-    response.end(JSON.stringify(request.url === '/' ? error : { calls: [], faults: [], nodes: [] }));
+    response.end(JSON.stringify(request.url === '/' ? error : { calls: [], faults: [], nodes: [], sections: [] }));
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
   context.after(() => server.close());

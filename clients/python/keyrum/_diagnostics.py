@@ -1,79 +1,61 @@
-"""Describe a cluster's calls, faults and output for the report of a failed test."""
+"""Fetch the report of a failed test, which the cluster words."""
 
 from __future__ import annotations
 
-import itertools
-import json
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 
+from ._control import ControlApi
 from ._faults import cleared_faults
-from ._program import KeyrumError
-from ._types import ActiveFault, Call
-from .cluster import Cluster
 
-# How many of the most recent calls to show. Consecutive equal calls count as one.
-CALLS_SHOWN = 50
+# How many request IDs to send. An exception group can have any number of members.
+REQUEST_IDS_MAX = 64
 
 
-def sections(cluster: Cluster, error: BaseException | None, causes: list[str]) -> list[tuple[str, str]]:
-    """Return the titles and texts of the non-empty sections that follow the `causes` of a test that raised `error`."""
-    try:
-        found = [("keyrum calls", _calls(cluster, causes)), ("keyrum faults", _faults(cluster, error))]
-    except KeyrumError as failure:
-        found = [("keyrum calls", f"The calls and faults are not available: {failure}")]
-    output, project = cluster.output(), cluster._facts.get("project") if cluster._facts else None
-    if project and project not in output:
-        found.append(("keyrum project", project))
-    return [(title, text) for title, text in [*found, ("keyrum dev", output)] if text]
+@dataclass
+class Report:
+    """The title and lines of each section. `is_explained` is true if the first one explains the failure."""
+
+    sections: list[tuple[str, list[str]]] = field(default_factory=list)
+    is_explained: bool = False
+
+    def add(self, title: str, lines: list[str]) -> None:
+        """Append a section, unless it is empty."""
+        if lines:
+            self.sections.append((title, lines))
+
+    def __str__(self) -> str:
+        """Return the report as text, for a program without pytest."""
+        return "".join(
+            f"keyrum {title}:\n" + "".join(f"  {line}\n" for line in lines) for title, lines in self.sections
+        )
 
 
-def _calls(cluster: Cluster, causes: list[str]) -> str:
-    log = cluster._control.request("GET", "calls")
-    if cluster._is_attached:
-        # The explorer would take an error's message for the application's own output.
-        runs = [(_call(call, has_details=False), [call]) for call in log["calls"]]
-    else:
-        runs = [(text, list(calls)) for text, calls in itertools.groupby(log["calls"], _call)]
-
-    lines = [_run(text, calls) for text, calls in runs[-CALLS_SHOWN:]]
-    if omitted := log["dropped"] + sum(len(calls) for _, calls in runs[:-CALLS_SHOWN]):
-        lines.insert(0, f"({omitted} earlier calls are not shown)")
-
-    findings = [line for line in [*log.get("other_failures", []), *log.get("missed_waits", [])] if line not in causes]
-    return "\n".join(findings + (lines or ["The cluster received no KMS calls."]))
+def diagnose(control: ControlApi, error: BaseException | None) -> Report:
+    """Return the cluster's report on a test that has raised `error`."""
+    body = {"faults": cleared_faults(error), "request_ids": request_ids(error)}
+    response = control.request("POST", "diagnosis", body)
+    sections = [(section["title"], section["lines"]) for section in response["sections"]]
+    return Report(sections, is_explained=bool(response["causes"]))
 
 
-def _run(text: tuple[str, ...], calls: list[Call]) -> str:
-    """Return the lines about consecutive calls that all have this text."""
-    first, last = calls[0]["number"], calls[-1]["number"]
-    repeats = f" ({len(calls)} times, until call {last})" if len(calls) > 1 else ""
-    return "\n       ".join([f"{first:>3}  {text[0]}{repeats}", *text[1:]])
+def request_ids(error: BaseException | None) -> list[str]:
+    """Return the IDs of the AWS requests whose errors have caused an error, outermost first."""
+    found = []
+    for each in _explicit_chain(error):
+        response = vars(each).get("response")
+        metadata = response.get("ResponseMetadata") if isinstance(response, dict) else None
+        if isinstance(metadata, dict) and isinstance(request_id := metadata.get("RequestId"), str):
+            found.append(request_id)
+    return list(dict.fromkeys(found))[:REQUEST_IDS_MAX]
 
 
-def _call(call: Call, *, has_details: bool = True) -> tuple[str, ...]:
-    """Return the lines about a call, without its number."""
-    context = json.dumps(call["encryption_context"]) if call["encryption_context"] else None
-    fault = None if call["fault"] is None else f"(fault {call['fault'] or 'of the explorer'})"
-    request = [call["region"], call["operation"], call["key"], context]
-    role = call.get("undeclared_role")
-    response = [call["status"] or "no response", call["error"], fault, role and f"(undeclared role {role})"]
-    lines = [" ".join(str(part) for part in [*request, "->", *response] if part)]
-
-    if has_details and call.get("message"):
-        lines.append(call["message"])
-    if has_details and call.get("client_kept_waiting"):
-        lines.append("the client kept waiting")
-    if decision := call.get("decision"):
-        lines += decision["summary"]
-    return tuple(lines)
-
-
-def _faults(cluster: Cluster, error: BaseException | None) -> str:
-    status = cluster._control.request("GET", "faults")
-    lines = [_fault(fault) for fault in status["faults"]]
-    lines += [f"{_fault(fault)} (active until the exception left its block)" for fault in cleared_faults(error)]
-    lines += [f"{node['node']} is {node['process']}" for node in status["nodes"] if not node["running"]]
-    return "\n".join(lines)
-
-
-def _fault(fault: ActiveFault) -> str:
-    return f"fault {fault['number']} on {fault['holder']}: {fault['description']}; {fault['effects']}"
+def _explicit_chain(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an error, its causes and the members of groups. `__context__` would blame errors that were handled."""
+    pending, seen = [error], set()
+    for each in pending:
+        if isinstance(each, BaseException) and id(each) not in seen:
+            seen.add(id(each))
+            yield each
+            members = getattr(each, "exceptions", None)
+            pending += [each.__cause__, *(members if isinstance(members, tuple) else ())]

@@ -12,7 +12,7 @@ from ._program import KeyrumError, warn
 from ._scope import FaultScope
 from ._types import ActiveFault
 
-# The attribute in which an exception carries the faults of the `with` blocks that it left.
+# The attribute in which an exception carries the numbers of the faults of the `with` blocks that it left.
 CLEARED_FAULTS = "_keyrum_cleared_faults"
 
 
@@ -66,7 +66,7 @@ class InjectedFaults:
             _, reason = self._pending.pop(number, (control, "check its filters" if must_match else ""))
             own = _parts(control, number, kind) if kind or error or reason else []
             if error is not None:
-                vars(error).setdefault(CLEARED_FAULTS, []).extend(own)
+                vars(error).setdefault(CLEARED_FAULTS, []).extend(part["number"] for part in own)
             if own or not kind:
                 _clear(control, number)
             if reason and error is None:
@@ -105,12 +105,12 @@ def _clear(control: ControlApi, number: int) -> None:
             raise
 
 
-def cleared_faults(error: BaseException | None) -> list[ActiveFault]:
-    """Return the faults of the `with` blocks that an exception, or an exception that led to it, has left."""
-    faults: list[ActiveFault] = []
+def cleared_faults(error: BaseException | None) -> list[int]:
+    """Return the numbers of the faults whose `with` blocks an exception, or one that led to it, has left."""
+    faults: list[int] = []
     visited = set()
     while error is not None and id(error) not in visited:
         visited.add(id(error))
         faults += vars(error).get(CLEARED_FAULTS, [])
         error = error.__cause__ or error.__context__
-    return faults
+    return sorted(set(faults))

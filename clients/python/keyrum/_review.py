@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 from ._control import ControlApi
 from ._program import KeyrumError
@@ -18,10 +18,10 @@ STRICT_VARIABLE = "KEYRUM_STRICT"
 listeners: list[Callable[[list[str]], None]] = []
 
 
-def ask_for_lines(control: ControlApi, route: str, body: Mapping[str, object], member: str) -> list[str]:
-    """Return the lines of a review or a diagnosis. A dead cluster has none."""
+def ask_for_notices(control: ControlApi, *, ended_only: bool) -> list[str]:
+    """Return the notices of a review. A dead cluster has none."""
     with contextlib.suppress(KeyrumError):
-        return list(control.request("POST", route, body)[member])
+        return list(control.request("POST", "review", {"ended_only": ended_only})["notices"])
     return []
 
 

@@ -103,6 +103,7 @@ class Call(_OptionalCall):
     """
 
     number: int
+    request_id: str
     operation: str
     region: str
     key: str | None

@@ -18,14 +18,15 @@ from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, cast
 from . import _flags
 from ._attach import accept_failure, explorer_facts, require_enforcement, require_seeds, setup_calls
 from ._control import ControlApi, ControlError
+from ._diagnostics import Report, diagnose
 from ._environment import endpoint_variables, is_switched_on, session_variables
-from ._faults import InjectedFaults, cleared_faults
+from ._faults import InjectedFaults
 from ._moto import explain_missing_role
 from ._process import POLL_INTERVAL, DevProcess
 from ._program import KeyrumError, find_program, forward_warnings, warn
 from ._project import Project, read_project
 from ._proxy import bypass_proxy
-from ._review import STRICT_VARIABLE, ask_for_lines, print_notices, strict_failure
+from ._review import STRICT_VARIABLE, ask_for_notices, print_notices, strict_failure
 from ._roles import Roles, Selection
 from ._scope import FaultScope, Scope
 from ._types import ActiveFault, Call, Credentials, Facts, Node, Nodes, Snapshot, Step
@@ -114,12 +115,10 @@ class Cluster:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Stop the cluster. If the block raised an exception, print its known causes and the end of the output."""
+        """Stop the cluster. If the block raised an exception, print the report of a failed test."""
         try:
-            if error is not None and not self._is_attached:
-                for cause in self._diagnose(error) if isinstance(error, Exception) else []:
-                    print(f"keyrum likely cause: {cause}", file=sys.stderr)
-                print(f"The cluster's output ends with:\n{self.output()}", file=sys.stderr)
+            if isinstance(error, Exception) and not self._is_attached:
+                print(self._report(error), end="", file=sys.stderr)
         finally:
             self._review_and_stop(is_strict=self._is_strict and error is None)
 
@@ -604,18 +603,23 @@ class Cluster:
     def _review(self, *, ended_only: bool = False) -> None:
         """Fetch the notices. The explorer would take them for the application's output, so its cluster has none."""
         if self._process and self._process.is_running:
-            self._notices += ask_for_lines(self._control, "review", {"ended_only": ended_only}, "notices")
+            self._notices += ask_for_notices(self._control, ended_only=ended_only)
 
     def _take_notices(self) -> list[str]:
         notices, self._notices = self._notices, []
         return notices
 
-    def _diagnose(self, error: BaseException | None) -> list[str]:
-        """Return what the cluster knows about the cause of a test's failure, except under the explorer."""
-        if not (self._process and self._process.is_running):
-            return []
-        ended = sorted({fault["number"] for fault in cleared_faults(error)})
-        return ask_for_lines(self._control, "diagnosis", {"faults": ended}, "causes")
+    def _report(self, error: BaseException | None) -> Report:
+        """Return the cluster's report on a failure, followed by what only this process knows."""
+        try:
+            report = diagnose(self._control, error)
+        except KeyrumError as failure:
+            report = Report([("calls", [f"The calls and faults are not available: {failure}"])])
+
+        output, project = self.output(), self._facts.get("project") if self._facts else None
+        report.add("project", [project] if project and project not in output else [])
+        report.add("dev", output.splitlines())
+        return report
 
     def _expire_sessions(self) -> None:
         self._generation += 1

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from . import _diagnostics, _moto
+from . import _moto
 from ._attach import explorer_facts
 from ._guard import refuse_kms_in_collection
 from ._program import KeyrumError, warn
@@ -134,7 +134,7 @@ def keyrum_invariant(request: pytest.FixtureRequest) -> Callable[[Callable[[], o
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
-    """Add the known causes and the cluster's calls, faults and output to the report of a failed test."""
+    """Add the cluster's report to that of a failed test."""
     outcome = yield
     report = outcome.get_result()
     cluster = vars(item).get(USED)
@@ -145,6 +145,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if report.failed and cluster:
         if hint := _moto.explain_failure(error, _plugin(item.config).services, cluster):
             report.sections.append(("keyrum and moto", hint))
-        if causes := cluster._diagnose(error):
-            report.sections.insert(0, ("keyrum likely cause", "\n".join(causes)))
-        report.sections += _diagnostics.sections(cluster, error, causes)
+        own = cluster._report(error)
+        sections = [(f"keyrum {title}", "\n".join(lines)) for title, lines in own.sections]
+        # The cause precedes the captured output, which can be long.
+        first = 1 if own.is_explained else 0
+        report.sections = [*sections[:first], *report.sections, *sections[first:]]

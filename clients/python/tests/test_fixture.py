@@ -147,7 +147,7 @@ def test_a_failure_shows_a_failed_sts_request(pytester: pytest.Pytester) -> None
         """
     )
     failure = "sts GetCallerIdentity in us-east-1 failed with ServiceUnavailable*"
-    shown = ["*- keyrum likely cause -*", failure, "*- keyrum calls -*", "*no KMS*"]
+    shown = ["*- keyrum findings -*", failure, "*- keyrum calls -*", "*no KMS*"]
     pytester.runpytest_subprocess("--tb=short").stdout.fnmatch_lines(shown)
 
 
@@ -164,12 +164,12 @@ def test_a_failure_shows_calls_and_faults(pytester: pytest.Pytester) -> None:
             "*2  us-east-1 Encrypt * -> 503 *(fault *)",
             "*- keyrum faults -*",
             "fault *ThrottlingException*",
-            "fault *us-east-1*(active until the exception left its block)",
             "eu-west-1/1 is killed",
+            "fault *hold* (ended)",
+            "fault *us-east-1* (active when the test failed)",
             "The calls and faults are not available*",
         ]
     )
-    result.stdout.no_fnmatch_line("fault * on *hold*")
 
 
 @pytest.mark.gate

@@ -10,7 +10,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 import keyrum
-from keyrum._diagnostics import sections
+from keyrum._program import find_program
 
 IDLE = """
 import boto3, keyrum, pytest
@@ -97,6 +97,15 @@ def test_outage(keyrum_cluster):
 def test_unrelated(keyrum_cluster): assert False
 """
 
+REPORTING = """
+import keyrum, pathlib, pytest
+
+with keyrum.Cluster() as cluster:
+    cluster.outage("us-east-1")
+    errors = [pytest.raises(Exception, cluster.client().list_keys).value for _ in range(2)]
+    pathlib.Path("report").write_text(str(cluster._report(errors[-1])))
+"""
+
 NOTICED = ["idle", "reset", "intended", "failed", "host", "configured_host", "own_cluster", "stopped"]
 
 
@@ -172,7 +181,9 @@ def test_a_plain_cluster_reports_when_it_stops(capsys: pytest.CaptureFixture[str
     cluster.start().answer("ThrottlingException", "Decrypt")
     with pytest.raises(ClientError), cluster, cluster.outage("us-east-1"):
         cluster.client().list_keys()
-    assert re.match(r"(?s)keyrum likely cause: The outage of us-east-1.*affected nothing", capsys.readouterr().err)
+    assert re.match(
+        r"(?s)keyrum cause:\n  ListKeys.*The outage of us-east-1.*affected nothing", capsys.readouterr().err
+    )
 
 
 def test_a_cluster_that_is_never_stopped_reports_at_exit(pytester: pytest.Pytester) -> None:
@@ -188,7 +199,7 @@ def test_a_failed_test_starts_with_its_cause(pytester: pytest.Pytester) -> None:
     result.assert_outcomes(failed=2)
     result.stdout.fnmatch_lines(
         [
-            "*- keyrum likely cause -*",
+            "*- keyrum cause -*",
             "The outage of us-east-1 failed 2 requests, *",
             "*- Captured stdout call -*",
             "  1  us-east-1 DescribeKey alias/missing -> 400 NotFoundException (3 times, until call 3)",
@@ -196,12 +207,14 @@ def test_a_failed_test_starts_with_its_cause(pytester: pytest.Pytester) -> None:
             "  4  us-east-1 ListKeys -> 503 *",
         ]
     )
-    for text in ("- keyrum likely cause -", "sts GetCallerIdentity in"):
+    for text in ("- keyrum cause -", "sts GetCallerIdentity in"):
         assert str(result.stdout).count(text) == 1
 
 
-def test_the_explorer_sees_nothing_new(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Catches a notice, cause or message that the explorer would take for the application's output."""
+def test_the_explorer_sees_nothing_new(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Catches a notice that the explorer would take for the application's output."""
     monkeypatch.setenv("KEYRUM_STRICT", "1")
     ready = pytester.path / "ready.json"
     with keyrum.Cluster(strict=False) as cluster:
@@ -215,7 +228,15 @@ def test_the_explorer_sees_nothing_new(pytester: pytest.Pytester, monkeypatch: p
                 with pytest.raises(ClientError):
                     attached.client().list_keys()
             attached.answer("ThrottlingException", "Sign")
+        assert capsys.readouterr().err == ""
 
-            assert attached._diagnose(None) == []
-            calls = dict(sections(attached, None, []))["keyrum calls"]
-            assert [line.split()[:3] for line in calls.splitlines()] == [[n, "us-east-1", "ListKeys"] for n in "12"]
+
+def test_the_explorer_words_a_brief_report(pytester: pytest.Pytester) -> None:
+    """Catches a cause or message that the explorer would take for the application's output."""
+    script = pytester.makepyfile(REPORTING)
+    pytester.run(find_program(), "lab", "explore", "--fault=outage", "--", sys.executable, script)
+
+    report = (pytester.path / "report").read_text()
+    assert re.findall(r"(?m)^keyrum (.*):$", report) == ["calls", "faults"]
+    calls = report.partition("keyrum faults")[0].splitlines()[1:]
+    assert [line.split()[:3] for line in calls] == [[n, "us-east-1", "ListKeys"] for n in "12"]

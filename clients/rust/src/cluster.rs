@@ -7,7 +7,7 @@ use crate::commands::Commands;
 use crate::explorer::Attachment;
 use crate::faults::{LatestGuards, PendingWarnings};
 use crate::process::Process;
-use crate::report::EndedFaults;
+use crate::report::InterruptedFaults;
 use crate::{Answer, Builder, Error, Facts, FaultGuard, forward_warnings};
 
 /// The process behind a [`Cluster`].
@@ -28,7 +28,7 @@ pub struct Cluster {
     pub(crate) server: Server,
     facts: Facts,
     pub(crate) is_strict: bool,
-    pub(crate) ended_faults: EndedFaults,
+    pub(crate) interrupted_faults: InterruptedFaults,
     pub(crate) latest_guards: LatestGuards,
     pub(crate) pending_warnings: PendingWarnings,
 }
@@ -53,7 +53,7 @@ impl Cluster {
             server,
             facts,
             is_strict,
-            ended_faults: EndedFaults::default(),
+            interrupted_faults: InterruptedFaults::default(),
             latest_guards: LatestGuards::default(),
             pending_warnings: PendingWarnings::default(),
         }

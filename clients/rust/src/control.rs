@@ -50,16 +50,10 @@ fn empty_if_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D
 
 /// The response to `GET /_keyrum/calls`.
 #[derive(Debug, Deserialize)]
-pub(crate) struct CallLog {
-    pub(crate) calls: Vec<Call>,
+struct CallLog {
+    calls: Vec<Call>,
     /// The number of older calls that no longer fit in the log.
-    pub(crate) dropped: usize,
-    /// Lines about the calls that did not wait for a key.
-    #[serde(default)]
-    pub(crate) missed_waits: Vec<String>,
-    /// Lines about the requests to other services that a fault has failed.
-    #[serde(default)]
-    pub(crate) other_failures: Vec<String>,
+    dropped: usize,
 }
 
 impl CallLog {
@@ -219,7 +213,7 @@ impl Cluster {
         self.warn_about_unmatched(None);
         let review = replace()?;
         self.commands.generation.fetch_add(1, Ordering::Relaxed);
-        self.ended_faults.clear();
+        self.interrupted_faults.numbers().clear();
         self.deliver(review)
     }
 }

@@ -89,8 +89,8 @@ impl PendingWarnings {
 /// How a guard recognizes its fault.
 #[derive(Debug)]
 enum Target {
-    /// A fault whose number is never reused, with its description.
-    Reserved(String),
+    /// A fault whose number is never reused.
+    Reserved,
     /// A fault of this kind. With `must_match`, it causes a warning if it has had no effect when the guard ends.
     Reusable { kind: String, must_match: bool },
     /// A killed or paused node.
@@ -130,28 +130,30 @@ impl FaultGuard<'_> {
         let Some(target) = self.target.take().filter(|target| is_latest || matches!(target, Target::Stopped(_))) else {
             return Ok(());
         };
-        let description = match target {
-            Target::Reserved(description) => description,
+        match target {
+            Target::Reserved => {}
             Target::Stopped(node) => return self.cluster.bring_back(&node),
             Target::Reusable { kind, must_match } => {
                 let is_own = |fault: &ActiveFault| fault.number == self.number && fault.kind == kind;
-                let Some(own) = self.cluster.faults()?.into_iter().find(is_own) else {
+                if !self.cluster.faults()?.iter().any(is_own) {
                     return Ok(());
-                };
+                }
                 if must_match {
                     let mut pending = self.cluster.pending_warnings.lock();
                     pending.entry(self.number).or_insert_with(|| "check its filters".to_owned());
                 }
-                own.description
             }
-        };
+        }
+
         self.cluster.warn_about_unmatched(Some(self.number));
         let path = format!("faults/{}", self.number);
         let response = self.cluster.send(Request::new("DELETE", &path))?;
         let was_already_cleared = response.status == 404;
         if !was_already_cleared {
             response.check()?;
-            self.cluster.ended_faults.record(self.number, &description);
+            if std::thread::panicking() {
+                self.cluster.interrupted_faults.numbers().push(self.number);
+            }
         }
         Ok(())
     }
@@ -218,30 +220,26 @@ impl Cluster {
         for (name, value) in [("fault", "outage"), ("region", region), ("mode", mode)] {
             fault[name] = value.into();
         }
-        self.inject(&fault, &format!("outage of {region} ({mode})"))
+        self.inject(&fault)
     }
 
     /// Hides new writes from reads until the guard is dropped. `region` is a Region's name, or `None` for all Regions.
     pub fn lag<'a>(&self, region: impl Into<Option<&'a str>>) -> Result<FaultGuard<'_>, Error> {
         match region.into() {
-            Some(region) => {
-                let fault = json!({ "fault": "lag", "region": region });
-                self.inject(&fault, &format!("lag in {region}"))
-            }
-            None => self.inject(&json!({ "fault": "lag" }), "lag in all Regions"),
+            Some(region) => self.inject(&json!({ "fault": "lag", "region": region })),
+            None => self.inject(&json!({ "fault": "lag" })),
         }
     }
 
     /// Holds the messages between Regions until the guard is dropped, so that transient states such as `Creating` do
     /// not finish.
     pub fn hold(&self) -> Result<FaultGuard<'_>, Error> {
-        self.inject(&json!({ "fault": "hold" }), "hold")
+        self.inject(&json!({ "fault": "hold" }))
     }
 
     /// Works like [`hold`](Self::hold), but only for the key with this key ID or key ARN, and for its replicas.
     pub fn hold_key(&self, key: &str) -> Result<FaultGuard<'_>, Error> {
-        let fault = json!({ "fault": "hold", "key": key });
-        self.inject(&fault, &format!("hold of {key}"))
+        self.inject(&json!({ "fault": "hold", "key": key }))
     }
 
     /// Works like [`answer`](Self::answer), until the guard is dropped. The guard prints a warning if the fault's
@@ -262,9 +260,9 @@ impl Cluster {
         self.inject_by_command("cut", &parties, false)
     }
 
-    fn inject(&self, fault: &Value, description: &str) -> Result<FaultGuard<'_>, Error> {
+    fn inject(&self, fault: &Value) -> Result<FaultGuard<'_>, Error> {
         let response = self.send(Request::new("POST", "faults").json(fault))?;
-        Ok(self.guard(response.json()?, Target::Reserved(description.to_owned())))
+        Ok(self.guard(response.json()?, Target::Reserved))
     }
 
     /// Injects a fault whose arguments the CLI parses.

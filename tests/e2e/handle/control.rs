@@ -146,5 +146,5 @@ async fn the_clock_and_the_leader_are_under_control() {
     cluster.advance_by(2 * DAY).unwrap();
     assert_eq!(key_count(&kms).await, 0);
     assert_eq!(cluster.kill_leader(SECOND_REGION).unwrap(), "eu-west-1/1");
-    assert!(cluster.report().contains("eu-west-1/1: killed"));
+    assert!(cluster.report().contains("eu-west-1/1 is killed"));
 }

@@ -36,16 +36,18 @@ async fn a_panic_prints_calls_and_faults() {
     }
     let (code, output) = run_child(Command::new("env"), "subprocess::a_panic_prints_calls_and_faults");
     assert_eq!(code, Some(101), "expected a panic: {output}");
-    let first_line = |title| output.lines().skip_while(|line| *line != title).nth(1);
+    let section = |title: &str| {
+        let lines = output.lines().skip_while(|line| *line != format!("keyrum {title}:")).skip(1);
+        Vec::from_iter(lines.take_while(|line| line.starts_with(' '))).join("\n")
+    };
     for (title, expected) in [
-        ("Likely causes:", "no KMS request reached another Region"),
-        ("KMS calls:", "times: us-east-1 ListKeys: 503"),
-        ("Active faults:", "lag"),
-        ("Faults of scopes that have ended:", "outage"),
-        ("The cluster's output ends with:", ""),
+        ("last request", "no KMS request reached another Region"),
+        ("calls", "times, until call"),
+        ("calls", "us-east-1 ListKeys -> 503"),
+        ("faults", "lag"),
+        ("faults", "(active when the test failed)"),
     ] {
-        let found = first_line(title).is_some_and(|line| line.contains(expected));
-        assert!(found, "{title} {expected}\n{output}");
+        assert!(section(title).contains(expected), "{title}: {expected}\n{output}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 const { useCluster } = require('../../jest.js');
 const { away } = require('./away.js');
+const { causes } = require('./causes.js');
 const { hooks } = require('./hooks.js');
 const { notices } = require('./notices.js');
 const { roles } = require('./roles.js');
@@ -11,6 +12,7 @@ const { verdicts } = require('./verdicts.js');
 const framework = { describe, concurrently: describe, beforeAll, test, concurrentTest: test.concurrent };
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.AWAY) away(useCluster, { describe, test, beforeAll, afterAll, failingTest: test.failing });
+else if (process.env.CAUSES) causes(useCluster({ regions: ['us-east-1'] }), { test, failingTest: test.failing, expect });
 else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);

@@ -4,6 +4,7 @@ const { after, afterEach, before, beforeEach, describe, mock, test } = require('
 
 const { useCluster } = require('../../node-test.js');
 const { away } = require('./away.js');
+const { causes } = require('./causes.js');
 const { hooks } = require('./hooks.js');
 const { notices } = require('./notices.js');
 const { roles } = require('./roles.js');
@@ -14,6 +15,7 @@ const concurrently = (name, body) => describe(name, { concurrency: 2 }, body);
 const framework = { describe, concurrently, beforeAll: before, test, concurrentTest: test };
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.AWAY) away(useCluster, { describe, test, beforeAll: before, afterAll: after, failingTest: test.expectFailure });
+else if (process.env.CAUSES) causes(useCluster({ regions: ['us-east-1'] }), { test, failingTest: test.expectFailure });
 else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);

@@ -2,6 +2,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi 
 
 import { useCluster } from '../../vitest.mjs';
 import { away } from './away.js';
+import { causes } from './causes.js';
 import { hooks } from './hooks.js';
 import { notices } from './notices.js';
 import { roles } from './roles.js';
@@ -11,6 +12,7 @@ import { verdicts } from './verdicts.js';
 const framework = { describe, concurrently: describe, beforeAll, test, concurrentTest: test.concurrent };
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.AWAY) away(useCluster, { describe, test, beforeAll, afterAll, failingTest: test.fails });
+else if (process.env.CAUSES) causes(useCluster({ regions: ['us-east-1'] }), { test, failingTest: test.fails, expect });
 else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);
