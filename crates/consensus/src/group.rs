@@ -228,6 +228,13 @@ impl Inner {
         self.voter_sets().all()
     }
 
+    /// Returns the voters other than this node.
+    pub(crate) fn other_voters(&self) -> BTreeSet<NodeId> {
+        let mut voters = self.voters();
+        voters.remove(&self.config.node);
+        voters
+    }
+
     /// Returns the highest feature level that this node supports.
     pub(crate) fn supported_feature_level(&self) -> u32 {
         self.world.switches().feature_level_max(keyrum_state::FEATURE_LEVEL_SUPPORTED)

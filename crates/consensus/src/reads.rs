@@ -26,7 +26,6 @@ mod leadership_check;
 pub(crate) mod recent_views;
 pub(crate) mod rounds;
 
-use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,7 +35,7 @@ use keyrum_peers::{CallError, RpcKind};
 use keyrum_runtime::{InlineOrSpawned, deadline_within, lock};
 use keyrum_state::State;
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{CodeProbe, LogIndex, Mechanism, NodeId, Region};
+use keyrum_types::{CodeProbe, LogIndex, Mechanism, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ReadPolicy;
 use openraft::{Instant as _, ServerState};
@@ -47,8 +46,7 @@ use tokio::time::Instant;
 use crate::election::leader_change::until_new_leader;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
-use crate::membership::probed_node::ProbedNode;
-use crate::multi_region::wire_types::DeliveryProgress;
+use crate::rpc::query::{Query, QueryResponse};
 use rounds::ReadRounds;
 
 /// How long a read may take. It leaves time for the round trip, so that the client gets a response within 5 s.
@@ -106,43 +104,6 @@ pub enum ReadError {
         /// Why the node stopped.
         reason: String,
     },
-}
-
-/// The body of a `ReadIndex` RPC. Add variants only at the end.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum ReadRequest {
-    /// Requests a read index from the leader, which confirms its leadership with a quorum.
-    Index,
-    /// Requests a read index from the leader, which relies on its lease if it holds one.
-    LeaseIndex,
-    /// Queries whether a node follows this leader in this term, and has not voted for another node since.
-    Follows(u64, NodeId),
-    /// Queries the leader for how long its lease requires followers to withhold their votes.
-    VoteHold,
-    /// Queries a follower for voters that could elect a successor to this leader.
-    QuorumWithout(NodeId),
-    /// Makes a node probe its disk, and its links to the voters other than this leader.
-    ProbeWithout(NodeId),
-    /// Queries the leader for receipts from another Region that go beyond this progress.
-    DeliveryProgress(Region, DeliveryProgress),
-    /// Makes a node measure how fast it can transmit a batch to a quorum of these nodes.
-    TransmitTime(BTreeSet<NodeId>),
-    /// Asks a follower of this term's leader to start no election for this long.
-    Abstain(u64, Duration),
-}
-
-/// The response to a [`ReadRequest`].
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ReadResponse {
-    Index(LogIndex),
-    Unavailable,
-    Follows(bool),
-    VoteHold(Duration),
-    Quorum(Option<BTreeSet<NodeId>>),
-    Probed(ProbedNode),
-    DeliveryProgress(DeliveryProgress),
-    TransmitTime(Option<Duration>),
-    Abstains,
 }
 
 impl Group {
@@ -253,7 +214,7 @@ async fn run_round(inner: &Arc<Inner>, leader: Option<NodeId>, use_lease: bool) 
         return inner.read_index_as_leader().await;
     }
 
-    let request = if use_lease { ReadRequest::LeaseIndex } else { ReadRequest::Index };
+    let request = if use_lease { Query::LeaseIndex } else { Query::Index };
     inner.request_read_index(leader, request, inner.round_timeout()).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot get a read index from the leader");
         None
@@ -271,12 +232,12 @@ impl Inner {
     pub(crate) async fn request_read_index(
         &self,
         leader: NodeId,
-        request: ReadRequest,
+        request: Query,
         timeout: Duration,
     ) -> Result<Option<LogIndex>, CallError> {
         let applied = self.shared.last_applied();
         let peer = self.directory.request_client(leader);
-        let ReadResponse::Index(index) = peer.call(RpcKind::ReadIndex, &request, timeout).await? else {
+        let QueryResponse::Index(index) = peer.call(RpcKind::ReadIndex, &request, timeout).await? else {
             return Ok(None);
         };
 
@@ -486,47 +447,12 @@ impl Inner {
         }
     }
 
-    /// Handles a `ReadIndex` RPC.
-    pub(crate) async fn handle_read_request(&self, request: ReadRequest) -> ReadResponse {
-        match request {
-            // Respond from memory, without waiting for the disk or the state machine.
-            ReadRequest::Follows(term, leader) => {
-                return ReadResponse::Follows(self.leadership.votes().current_vote() == Some((term, leader)));
-            }
-            ReadRequest::LeaseIndex => {
-                if let Some(index) = self.index_by_lease() {
-                    return ReadResponse::Index(index);
-                }
-            }
-            ReadRequest::VoteHold => return ReadResponse::VoteHold(self.config.timing.vote_hold()),
-            // The probes are boxed, so that they do not enlarge the future of every read.
-            ReadRequest::QuorumWithout(leader) => {
-                return ReadResponse::Quorum(Box::pin(self.probe_quorum_without(leader)).await);
-            }
-            ReadRequest::ProbeWithout(leader) => {
-                return ReadResponse::Probed(Box::pin(self.probe_without(leader)).await);
-            }
-            ReadRequest::TransmitTime(nodes) => {
-                return ReadResponse::TransmitTime(Box::pin(self.quorum_transmit_time(nodes)).await);
-            }
-            ReadRequest::Abstain(term, length) => {
-                self.leadership.votes().abstain(term, length);
-                return ReadResponse::Abstains;
-            }
-            ReadRequest::DeliveryProgress(to, known) => {
-                let Some(receiver) = self.remote_regions.receiver() else {
-                    return ReadResponse::Unavailable;
-                };
-                let progress = receiver.delivery_progress(to, known).await;
-                return progress.map_or(ReadResponse::Unavailable, ReadResponse::DeliveryProgress);
-            }
-            ReadRequest::Index => {}
+    /// Returns a read index for another node, if this node leads and can confirm that within one round.
+    pub(crate) async fn serve_read_index(&self, use_lease: bool) -> Option<LogIndex> {
+        if use_lease && let Some(index) = self.index_by_lease() {
+            return Some(index);
         }
-
-        match tokio::time::timeout(self.round_timeout(), self.read_index_as_leader()).await {
-            Ok(Some(index)) => ReadResponse::Index(index),
-            Ok(None) | Err(_) => ReadResponse::Unavailable,
-        }
+        tokio::time::timeout(self.round_timeout(), self.read_index_as_leader()).await.ok().flatten()
     }
 }
 

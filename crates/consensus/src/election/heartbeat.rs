@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_peers::RpcKind;
 use keyrum_types::Mechanism;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -26,7 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::group::Inner;
-use crate::reads::{ReadRequest, ReadResponse};
+use crate::rpc::query::{Query, QueryResponse};
 
 /// How often a leader checks for a quorum while its heartbeats are paused.
 const PAUSED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -142,15 +141,8 @@ impl Inner {
 
     /// Returns whether a voter responds that it does not follow this node.
     pub(super) async fn is_rejected_by_a_voter(&self) -> bool {
-        let term = self.metrics.borrow_watched().current_term;
-        let me = self.config.node;
-
-        let rejects = self.voters().into_iter().filter(|node| *node != me).map(|node| async move {
-            let peer = self.directory.request_client(node);
-            let request = ReadRequest::Follows(term, me);
-            let limit = self.config.timing.response_timeout();
-            matches!(peer.call(RpcKind::ReadIndex, &request, limit).await, Ok(ReadResponse::Follows(false)))
-        });
-        join_all(rejects).await.contains(&true)
+        let query = Query::Follows(self.metrics.borrow_watched().current_term, self.config.node);
+        let ask = |node| self.directory.query(node, &query, self.config.timing.response_timeout());
+        join_all(self.other_voters().into_iter().map(ask)).await.contains(&Some(QueryResponse::Follows(false)))
     }
 }

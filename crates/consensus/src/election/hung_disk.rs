@@ -24,7 +24,7 @@ use crate::group::Inner;
 use crate::membership::connectivity::Connectivity;
 use crate::membership::probed_node::ProbedNode;
 use crate::readiness::PROBE_TIMEOUT;
-use crate::reads::{ReadRequest, ReadResponse};
+use crate::rpc::query::{Query, QueryResponse};
 
 /// How long a leader's disk may finish no write before the leader transfers its leadership.
 const STALL_MAX: Duration = Duration::from_secs(15);
@@ -84,7 +84,7 @@ async fn find_successors(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<Nod
 /// The followers are asked, because their quorum may include a voter that this node does not reach. They are all
 /// asked at once, because each broken link delays a response by seconds.
 pub(super) async fn ask_for_quorum(inner: &Inner, followers: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-    let request = ReadRequest::QuorumWithout(inner.config.node);
+    let request = Query::QuorumWithout(inner.config.node);
     let ask = |follower: NodeId| {
         let (peer, request) = (inner.directory.request_client(follower), &request);
         async move { peer.call(RpcKind::ReadIndex, request, PEER_PROBE_TIMEOUT + INTERVAL).await }
@@ -92,7 +92,7 @@ pub(super) async fn ask_for_quorum(inner: &Inner, followers: &BTreeSet<NodeId>) 
     let mut responses: FuturesUnordered<_> = followers.iter().copied().map(ask).collect();
 
     while let Some(response) = responses.next().await {
-        if let Ok(ReadResponse::Quorum(Some(quorum))) = response {
+        if let Ok(QueryResponse::Quorum(Some(quorum))) = response {
             return Some(quorum);
         }
     }
@@ -121,8 +121,8 @@ impl Inner {
         let peers = voters.all().into_iter().filter(|node| ![leader, self.config.node].contains(node));
         let probe_peer = |node| async move {
             let peer = self.directory.request_client(node);
-            match peer.call(RpcKind::ReadIndex, &ReadRequest::ProbeWithout(leader), PEER_PROBE_TIMEOUT).await {
-                Ok(ReadResponse::Probed(member)) => Some((node, member)),
+            match peer.call(RpcKind::ReadIndex, &Query::ProbeWithout(leader), PEER_PROBE_TIMEOUT).await {
+                Ok(QueryResponse::Probed(member)) => Some((node, member)),
                 Ok(_) | Err(_) => None,
             }
         };

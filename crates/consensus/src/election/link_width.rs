@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::hung_disk::PEER_PROBE_TIMEOUT;
 use crate::group::Inner;
-use crate::reads::{ReadRequest, ReadResponse};
 use crate::rpc::pacer::transmit_allowance;
+use crate::rpc::query::{Query, QueryResponse};
 
 /// The size of the test batch. It arrives in time at 1 Mbit/s, and not at 128 kbit/s.
 const TEST_BATCH_BYTES: usize = 16 << 10;
@@ -73,10 +73,10 @@ impl Inner {
 
     /// Returns that time for each of `nodes` that reports one.
     pub(super) async fn ask_for_transmit_times(&self, nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Duration> {
-        let request = &ReadRequest::TransmitTime(nodes.clone());
+        let request = &Query::TransmitTime(nodes.clone());
         let ask = |node| async move {
             match self.directory.request_client(node).call(RpcKind::ReadIndex, request, PEER_PROBE_TIMEOUT).await {
-                Ok(ReadResponse::TransmitTime(time)) => Some((node, time?)),
+                Ok(QueryResponse::TransmitTime(time)) => Some((node, time?)),
                 Ok(_) | Err(_) => None,
             }
         };

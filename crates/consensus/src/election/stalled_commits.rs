@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::hung_disk::ask_for_quorum;
 use crate::group::Inner;
 use crate::membership::probed_node::ProbedNode;
-use crate::reads::{ReadRequest, ReadResponse};
+use crate::rpc::query::{Query, QueryResponse};
 
 /// How often a leader checks its commit index. Counting checks, and not time, makes a paused process harmless.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -177,11 +177,11 @@ async fn give_head_start(inner: &Inner, successors: &BTreeSet<NodeId>, term: u64
         return;
     }
 
-    let request = &ReadRequest::Abstain(term, length);
+    let request = &Query::Abstain(term, length);
     let ask = |follower| async move {
         let peer = inner.directory.request_client(follower);
         // If an unreachable follower wins, it gives way in turn.
-        let _ = peer.call::<_, ReadResponse>(RpcKind::ReadIndex, request, length).await;
+        let _ = peer.call::<_, QueryResponse>(RpcKind::ReadIndex, request, length).await;
     };
     join_all(followers(inner).difference(successors).copied().map(ask)).await;
 }

@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
 
-use keyrum_peers::RpcKind;
 use keyrum_types::{LogIndex, NodeId};
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -20,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::group::Inner;
 use crate::raft::types::{Metrics, TypeConfig};
-use crate::reads::{ReadRequest, ReadResponse};
+use crate::rpc::query::{Query, QueryResponse};
 
 /// How long the leader waits for the acknowledgment of a new heartbeat. On slow links it then relies on earlier ones.
 const HEARTBEAT_WAIT: Duration = Duration::from_millis(200);
@@ -134,9 +133,8 @@ impl Inner {
             // A successor that no longer follows this node has begun its election, and may be saving its vote to a
             // slow disk. Keep waiting, because a second candidate would depose it.
             sleep(CANDIDACY_TIMEOUT).await;
-            let peer = self.directory.request_client(successor);
-            let request = ReadRequest::Follows(transfer.term, self.config.node);
-            if let Ok(ReadResponse::Follows(false)) = peer.call(RpcKind::ReadIndex, &request, HEARTBEAT_WAIT).await {
+            let query = Query::Follows(transfer.term, self.config.node);
+            if self.directory.query(successor, &query, HEARTBEAT_WAIT).await == Some(QueryResponse::Follows(false)) {
                 return pending().await;
             }
         }

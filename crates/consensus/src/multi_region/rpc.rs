@@ -25,8 +25,8 @@ use crate::multi_region::denied_moves::{DescribeDenial, MoveId};
 use crate::multi_region::wire_types::{
     Delivery, DeliveryProgress, Extension, IdentityProgress, KeyLookup, Receipt, Receiver, Undelivered,
 };
-use crate::reads::{ReadRequest, ReadResponse};
 use crate::rpc::pacer::transmit_allowance;
+use crate::rpc::query::{Query, QueryResponse};
 
 /// The longest wait of [`KeyLookup::OncePresent`].
 const KEY_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -98,9 +98,8 @@ impl Group {
         timeout: Duration,
     ) -> Option<DeliveryProgress> {
         let peer = self.inner.directory.request_client(leader);
-        match peer.call_with_slack(RpcKind::ReadIndex, &ReadRequest::DeliveryProgress(to.clone(), known), timeout).await
-        {
-            Ok(ReadResponse::DeliveryProgress(progress)) => Some(progress),
+        match peer.call_with_slack(RpcKind::ReadIndex, &Query::DeliveryProgress(to.clone(), known), timeout).await {
+            Ok(QueryResponse::DeliveryProgress(progress)) => Some(progress),
             _ => None,
         }
     }

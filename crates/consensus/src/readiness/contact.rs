@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Cause, NotReady, skew};
 use crate::group::Inner;
-use crate::reads::{ReadRequest, ReadResponse};
+use crate::rpc::query::Query;
 
 /// The interval between successful probes.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -125,11 +125,11 @@ async fn probe(inner: &Inner, leader: Option<NodeId>) -> Result<(), NotReady> {
 
 /// Returns a read index, or a description of the missing contact.
 async fn read_index(inner: &Inner, leader: NodeId) -> Result<LogIndex, String> {
-    let request = ReadRequest::LeaseIndex;
     let limit = grace_period(inner) / 2;
     if leader == inner.config.node {
-        return match timeout(limit, inner.handle_read_request(request)).await {
-            Ok(ReadResponse::Index(index)) => Ok(index),
+        let use_lease = true;
+        return match timeout(limit, inner.serve_read_index(use_lease)).await {
+            Ok(Some(index)) => Ok(index),
             _ => Err("the node was elected leader, but too few followers respond".to_owned()),
         };
     }
@@ -140,7 +140,7 @@ async fn read_index(inner: &Inner, leader: NodeId) -> Result<LogIndex, String> {
         return Err(format!("the node receives no heartbeats from its leader, node {leader}"));
     }
 
-    match inner.request_read_index(leader, request, limit).await {
+    match inner.request_read_index(leader, Query::LeaseIndex, limit).await {
         Ok(Some(index)) => Ok(index),
         Ok(None) => Err(format!("the Region's leader, node {leader}, has too few followers or has lost data")),
         Err(_) => Err(format!("the Region's leader, node {leader}, does not respond to read index requests")),

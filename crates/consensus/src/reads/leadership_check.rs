@@ -20,9 +20,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use super::{ReadRequest, ReadResponse};
 use crate::group::Inner;
 use crate::membership::voters::Voters;
+use crate::rpc::query::{Query, QueryResponse};
 
 /// How long a check waits for the fastest followers before it queries the others.
 const OTHERS_DELAY: Duration = Duration::from_millis(5);
@@ -137,13 +137,13 @@ impl Inner {
             let peer = self.directory.request_client(node);
             let confirmations = confirmations.clone();
             calls.push(async move {
-                let request = ReadRequest::Follows(term, me);
-                let response: Result<ReadResponse, _> = peer.call(RpcKind::ReadIndex, &request, limit).await;
+                let request = Query::Follows(term, me);
+                let response: Result<QueryResponse, _> = peer.call(RpcKind::ReadIndex, &request, limit).await;
                 end_check();
 
                 // The error of a follower that has stopped itself is no denial.
                 let Ok(response) = response else { return };
-                let follows = response == ReadResponse::Follows(true);
+                let follows = response == QueryResponse::Follows(true);
                 CodeProbe::LeadershipCheckDenied.hit_if(|| !follows);
                 let _ = confirmations.send((node, follows));
             });

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::*;
 use crate::GroupConfig;
 use crate::raft::types::Vote;
+use crate::rpc::handler::handle_query;
 use crate::test_node::{config, start, start_on, world};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,8 +39,8 @@ async fn a_node_follows_one_leader() {
     assert!(inner.index_by_quorum_check().await.is_some());
     let term = group.term();
     let follows = async |term, leader| {
-        let response = inner.handle_read_request(ReadRequest::Follows(term, leader)).await;
-        response == ReadResponse::Follows(true)
+        let response = handle_query(inner, Query::Follows(term, leader)).await;
+        response == QueryResponse::Follows(true)
     };
 
     // The node confirms only its current leader, which is itself, and only in the current term.
@@ -90,7 +91,7 @@ async fn a_read_index_before_the_applied_entry_is_rejected() {
 
     let request_index = async |from: &Group, leader: &Group| {
         from.inner.directory.learn_addr(leader.node(), &leader.peer_addr().to_string());
-        from.inner.request_read_index(leader.node(), ReadRequest::Index, TIMEOUT).await.unwrap()
+        from.inner.request_read_index(leader.node(), Query::Index, TIMEOUT).await.unwrap()
     };
     assert!(request_index(&behind, &ahead).await.is_some());
     assert_eq!(request_index(&ahead, &behind).await, None);

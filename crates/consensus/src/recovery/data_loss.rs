@@ -44,8 +44,8 @@ use crate::group::Inner;
 use crate::group::config::StartError;
 use crate::raft::format;
 use crate::raft::types::{LeaderId, LogId, Vote};
-use crate::reads::{ReadRequest, ReadResponse};
 use crate::recovery::quorum_loss::storage_error;
+use crate::rpc::query::{Query, QueryResponse};
 
 /// The key of the marker that holds the reason why the node must not start on this store.
 const DATA_LOSS_KEY: &str = "lost";
@@ -204,8 +204,8 @@ impl Inner {
 
         // A leader that is back in an earlier term will stop or be deposed, and this node can then restore the entries.
         let peer = self.directory.request_client(leader.node_id);
-        let request = ReadRequest::Follows(leader.term, leader.node_id);
-        if let Ok(ReadResponse::Follows(true)) = peer.call(RpcKind::ReadIndex, &request, timeout).await {
+        let request = Query::Follows(leader.term, leader.node_id);
+        if let Ok(QueryResponse::Follows(true)) = peer.call(RpcKind::ReadIndex, &request, timeout).await {
             let evidence = format!("it is committed only through entry {index}");
             let _ = self.stop_unless_deposed(leader, applied, &evidence).await;
         }

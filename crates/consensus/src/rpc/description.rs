@@ -13,7 +13,7 @@ use crate::multi_region::wire_types::{Delivery, Receipt};
 use crate::propose::ProposeResponse;
 use crate::raft::format::{self, AppendResponse};
 use crate::raft::types::{EncodedProposal, TypeConfig};
-use crate::reads::{ReadRequest, ReadResponse};
+use crate::rpc::query::{Query, QueryResponse};
 
 /// Returns the topic and the description of a request, or `None` if it has none of the topics.
 pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)> {
@@ -35,15 +35,15 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
         RpcKind::PreVote => Some((RpcTopic::PreVote, format!("pre-vote for term {}?", term()?))),
         RpcKind::Vote => Some((RpcTopic::Vote, format!("vote in term {}?", term()?))),
         RpcKind::ReadIndex => match codec::decode(body).ok()? {
-            ReadRequest::Follows(..) => Some((RpcTopic::LeadershipCheck, "still leader?".to_owned())),
-            ReadRequest::Index
-            | ReadRequest::LeaseIndex
-            | ReadRequest::VoteHold
-            | ReadRequest::QuorumWithout(_)
-            | ReadRequest::ProbeWithout(_)
-            | ReadRequest::TransmitTime(_)
-            | ReadRequest::Abstain(..)
-            | ReadRequest::DeliveryProgress(..) => None,
+            Query::Follows(..) => Some((RpcTopic::LeadershipCheck, "still leader?".to_owned())),
+            Query::Index
+            | Query::LeaseIndex
+            | Query::VoteHold
+            | Query::QuorumWithout(_)
+            | Query::ProbeWithout(_)
+            | Query::TransmitTime(_)
+            | Query::Abstain(..)
+            | Query::DeliveryProgress(..) => None,
         },
         RpcKind::Propose => {
             let encoded: EncodedProposal = codec::decode(body).ok()?;
@@ -90,8 +90,8 @@ pub fn describe_response(topic: RpcTopic, body: &[u8]) -> Option<String> {
             yes_or_no(response.vote_granted)
         }
         RpcTopic::LeadershipCheck => {
-            let response: ReadResponse = codec::decode(body).ok()?;
-            yes_or_no(response == ReadResponse::Follows(true))
+            let response: QueryResponse = codec::decode(body).ok()?;
+            yes_or_no(response == QueryResponse::Follows(true))
         }
         RpcTopic::Proposal => match codec::decode(body).ok()? {
             ProposeResponse::Applied { index, applied } => match applied.outcome {

@@ -23,7 +23,7 @@ use crate::propose::ProposeResponse;
 use crate::raft::format;
 use crate::raft::format::{AppendResponse, Format};
 use crate::raft::types::{EncodedProposal, TypeConfig};
-use crate::reads::ReadResponse;
+use crate::rpc::query::{Query, QueryResponse};
 use crate::snapshot::transfer::IncomingSnapshot;
 use crate::state_machine::digest_check::{self, DigestResponse};
 
@@ -115,10 +115,7 @@ async fn handle_rpc(
             encode_raft_response(incoming.install(&inner).await)
         }
         RpcKind::Propose => handle_propose(&inner, body).await,
-        RpcKind::ReadIndex => {
-            let result: ReadResponse = inner.handle_read_request(decode_request(body)?).await;
-            Ok(codec::encode(&result))
-        }
+        RpcKind::ReadIndex => Ok(codec::encode(&handle_query(&inner, decode_request(body)?).await)),
         RpcKind::Clock => {
             let now: UnixMillis = inner.world.clock.now();
             Ok(codec::encode(&now))
@@ -152,6 +149,35 @@ async fn handle_rpc(
         RpcKind::Presence => Ok(codec::encode(&inner.handle_presence(decode_request(body)?))),
         RpcKind::Deliver | RpcKind::Identities => {
             Err("only a node of another Region may deliver replication messages".to_owned())
+        }
+    }
+}
+
+/// Responds to a query. The probes are boxed, so that they do not enlarge the future of every read.
+pub(crate) async fn handle_query(inner: &Inner, query: Query) -> QueryResponse {
+    match query {
+        Query::Index | Query::LeaseIndex => {
+            let use_lease = matches!(query, Query::LeaseIndex);
+            inner.serve_read_index(use_lease).await.map_or(QueryResponse::Unavailable, QueryResponse::Index)
+        }
+        // Respond from memory, without waiting for the disk or the state machine.
+        Query::Follows(term, leader) => {
+            QueryResponse::Follows(inner.leadership.votes().current_vote() == Some((term, leader)))
+        }
+        Query::VoteHold => QueryResponse::VoteHold(inner.config.timing.vote_hold()),
+        Query::QuorumWithout(leader) => QueryResponse::Quorum(Box::pin(inner.probe_quorum_without(leader)).await),
+        Query::ProbeWithout(leader) => QueryResponse::Probed(Box::pin(inner.probe_without(leader)).await),
+        Query::TransmitTime(nodes) => QueryResponse::TransmitTime(Box::pin(inner.quorum_transmit_time(nodes)).await),
+        Query::Abstain(term, length) => {
+            inner.leadership.votes().abstain(term, length);
+            QueryResponse::Abstains
+        }
+        Query::DeliveryProgress(to, known) => {
+            let Some(receiver) = inner.remote_regions.receiver() else {
+                return QueryResponse::Unavailable;
+            };
+            let progress = receiver.delivery_progress(to, known).await;
+            progress.map_or(QueryResponse::Unavailable, QueryResponse::DeliveryProgress)
         }
     }
 }

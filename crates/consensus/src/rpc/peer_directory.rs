@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use keyrum_peers::{AdaptiveTimeout, CallError, Links, NodeName, PeerClient, Purpose};
+use keyrum_peers::{AdaptiveTimeout, CallError, Links, NodeName, PeerClient, Purpose, RpcKind};
 use keyrum_runtime::{World, lock};
 use keyrum_types::{LogIndex, NodeId, Region};
 use tokio::sync::watch;
@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use crate::election::vote_hold::VoteHold;
 use crate::group::config::GroupConfig;
 use crate::raft::types::LogId;
+use crate::rpc::query::{Query, QueryResponse};
 use crate::snapshot::transfer_tracker::SnapshotTransferTracker;
 
 /// For each follower, the highest log index that it has acknowledged as durable, and the term in which this node led.
@@ -146,6 +147,11 @@ impl PeerDirectory {
     /// Returns the shared client for forwarded requests, queries and votes.
     pub(crate) fn request_client(&self, node: NodeId) -> PeerClient {
         self.shared_client(node, Purpose::Requests)
+    }
+
+    /// Sends a query to a node. Returns `None` after an error or a timeout, neither of which reveals anything about it.
+    pub(crate) async fn query(&self, node: NodeId, query: &Query, timeout: Duration) -> Option<QueryResponse> {
+        self.request_client(node).call(RpcKind::ReadIndex, query, timeout).await.ok()
     }
 
     /// Returns the shared client for one purpose. Its connection outlives calls and terms.

@@ -12,7 +12,7 @@ use crate::membership::{MembershipChange, MembershipResponse};
 use crate::propose::ProposeResponse;
 use crate::raft::format::{self, AppendResponse};
 use crate::raft::types::{EncodedProposal, Entry, TypeConfig};
-use crate::reads::{ReadRequest, ReadResponse};
+use crate::rpc::query::{Query, QueryResponse};
 use crate::snapshot::SnapshotHeader;
 use crate::snapshot::transfer::{Piece, TransferHeader};
 use crate::state_machine::digest_check::DigestResponse;
@@ -25,7 +25,7 @@ pub fn decode_as_every_record(bytes: &[u8]) {
     }
     decode_with!(
         codec: Handshake, PresenceRequest, PresenceResponse, MembershipChange, MembershipResponse, BTreeSet<NodeId>,
-        (EncodedProposal, String), ProposeResponse, ReadRequest, ReadResponse, DigestResponse, Option<SealedMaterial>,
+        (EncodedProposal, String), ProposeResponse, Query, QueryResponse, DigestResponse, Option<SealedMaterial>,
         (TransferHeader, bool), Piece, SnapshotHeader, HistoryPart, Delivery, Receipt, IdentityProgress
     );
     decode_with!(

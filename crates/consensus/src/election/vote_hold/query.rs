@@ -10,7 +10,7 @@ use keyrum_runtime::{lock, spawn};
 use crate::election::timing::VOTE_HOLD_MAX;
 use crate::group::Inner;
 use crate::raft::types::LeaderId;
-use crate::reads::{ReadRequest, ReadResponse};
+use crate::rpc::query::{Query, QueryResponse};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -32,14 +32,14 @@ impl Inner {
         let directory = Arc::clone(&self.directory);
         spawn(async move {
             let peer = directory.request_client(leader.node_id);
-            let response = peer.call_with_slack(RpcKind::ReadIndex, &ReadRequest::VoteHold, QUERY_TIMEOUT).await;
+            let response = peer.call_with_slack(RpcKind::ReadIndex, &Query::VoteHold, QUERY_TIMEOUT).await;
 
             let mut contact = lock(&directory.vote_hold.0);
             let Some(contact) = contact.as_mut().filter(|contact| contact.leader == leader) else {
                 return;
             };
             match response {
-                Ok(ReadResponse::VoteHold(hold)) => contact.hold = hold,
+                Ok(QueryResponse::VoteHold(hold)) => contact.hold = hold,
                 // The maximum stays in effect, and the leader's next message repeats the query.
                 Ok(_) | Err(_) => contact.is_hold_queried = false,
             }
