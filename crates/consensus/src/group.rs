@@ -201,15 +201,6 @@ impl Inner {
         self.proposer.next_request(newest_start_number)
     }
 
-    /// Fails while a leader's lease may depend on this node withholding its vote, including a lease from before a
-    /// restart.
-    pub(crate) fn check_may_vote(&self) -> Result<(), String> {
-        if self.leadership.may_owe_earlier_lease() {
-            return Err("this node has just restarted and does not grant votes yet".to_owned());
-        }
-        self.directory.vote_hold.check()
-    }
-
     /// Stops this node until its next start. If it has stopped already, the first reason is kept.
     pub(crate) fn stop(&self, reason: String) {
         self.shutdown.stop(reason, |reason| {

@@ -19,7 +19,7 @@
 //!
 //! A lease read skips the check if a quorum acknowledged the leader within the lease period, and the leader has applied
 //! the first entry of its term. Otherwise it is handled as a linearizable read. The period is 6/7 of the election
-//! timeout, and at most 600 ms. Followers withhold their votes for longer than that: see the `vote_hold` module.
+//! timeout, and at most 600 ms. Followers withhold their votes for longer than that: see `election::gate`.
 
 mod eventual;
 mod leadership_check;
@@ -142,7 +142,7 @@ impl Group {
             ReadMode::Lease => true,
         };
         if planted::is(Bug::LeaderRestored)
-            && inner.leadership.may_owe_earlier_lease()
+            && inner.directory.gate.may_owe_earlier_lease()
             && self.ballot().candidate == self.node()
         {
             return Ok(self.state());

@@ -1,11 +1,9 @@
 //! A node's record of its group's leader, and of its own part in elections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use keyrum_types::NodeId;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::election::leader_contact::LeaderContact;
 use crate::election::vote_tracker::VoteTracker;
@@ -20,16 +18,10 @@ pub(crate) struct Leadership {
     /// The last term whose leadership this node has begun to transfer, or 0.
     transferred_term: AtomicU64,
     heartbeats_paused: AtomicBool,
-    /// When this node started, if it had voted in an earlier run.
-    restarted_at: Option<Instant>,
-    /// How long this node withholds its vote after a restart.
-    restart_hold: Duration,
-    is_full_restart: AtomicBool,
 }
 
 impl Leadership {
-    /// Creates the view of a node that starts now. `has_voted` is whether it voted in an earlier run.
-    pub(crate) fn new(votes: VoteTracker, has_voted: bool, restart_hold: Duration) -> Self {
+    pub(crate) fn new(votes: VoteTracker) -> Self {
         Self {
             leader: watch::Sender::new(None),
             leader_changes: AtomicU64::new(0),
@@ -37,9 +29,6 @@ impl Leadership {
             votes,
             transferred_term: AtomicU64::new(0),
             heartbeats_paused: AtomicBool::new(false),
-            restarted_at: has_voted.then(Instant::now),
-            restart_hold,
-            is_full_restart: AtomicBool::new(false),
         }
     }
 
@@ -93,25 +82,5 @@ impl Leadership {
 
     pub(crate) fn set_heartbeats_paused(&self, is_paused: bool) {
         self.heartbeats_paused.store(is_paused, Ordering::Release);
-    }
-
-    /// Returns whether this node voted in an earlier run.
-    pub(crate) fn has_restarted(&self) -> bool {
-        self.restarted_at.is_some()
-    }
-
-    pub(crate) fn restart_hold(&self) -> Duration {
-        self.restart_hold
-    }
-
-    /// Records that all nodes of the group were down when this node started, so that no earlier lease can still exist.
-    pub(crate) fn record_full_restart(&self) {
-        self.is_full_restart.store(true, Ordering::Release);
-    }
-
-    /// Returns whether a leader's lease may depend on a promise that this node made before its restart.
-    pub(crate) fn may_owe_earlier_lease(&self) -> bool {
-        !self.is_full_restart.load(Ordering::Acquire)
-            && self.restarted_at.is_some_and(|restarted| restarted.elapsed() < self.restart_hold)
     }
 }

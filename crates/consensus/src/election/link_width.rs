@@ -11,15 +11,13 @@ use keyrum_types::{NodeId, UnixMillis};
 use tokio::time::Instant;
 
 use super::hung_disk::PEER_PROBE_TIMEOUT;
+use super::timing::ROUND_TRIP_MAX;
 use crate::group::Inner;
 use crate::rpc::pacer::transmit_allowance;
 use crate::rpc::query::{Query, QueryResponse};
 
 /// The size of the test batch. It arrives in time at 1 Mbit/s, and not at 128 kbit/s.
 const TEST_BATCH_BYTES: usize = 16 << 10;
-
-/// The longest supported round trip, whatever the election timeout.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 /// The durations of two calls that began together.
 #[derive(Clone, Copy)]

@@ -5,6 +5,7 @@ pub(crate) mod leadership;
 
 #[cfg(test)]
 mod follower_tests;
+pub(crate) mod gate;
 pub(crate) mod heartbeat;
 pub(crate) mod hung_disk;
 pub(crate) mod leader_change;
@@ -18,5 +19,5 @@ mod stopped_peer_tests;
 pub(crate) mod timer;
 pub(crate) mod timing;
 mod transfer;
-pub(crate) mod vote_hold;
+mod vote_hold;
 pub(crate) mod vote_tracker;

@@ -14,7 +14,7 @@ async fn a_restarted_node_withholds_its_vote_until_leases_expire() {
     let world = world();
     let disk = SimDisk::new();
     let fresh = start_on(&disk, &world, config(1)).await;
-    assert_eq!(fresh.inner.check_may_vote(), Ok(()));
+    assert_eq!(fresh.inner.directory.gate.may_vote(), Ok(()));
     fresh.ready().await.unwrap();
     fresh.shutdown().await;
     drop(fresh);
@@ -22,7 +22,7 @@ async fn a_restarted_node_withholds_its_vote_until_leases_expire() {
     let before = Instant::now();
     let restarted = start_on(&disk, &world, config(1)).await;
     let deadline = Instant::now() + Duration::from_secs(10);
-    while restarted.inner.check_may_vote().is_err() {
+    while restarted.inner.directory.gate.may_vote().is_err() {
         assert!(Instant::now() < deadline, "the restarted node never became able to vote");
         sleep(Duration::from_millis(10)).await;
     }

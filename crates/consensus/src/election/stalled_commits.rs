@@ -133,7 +133,7 @@ async fn give_way_when_stalled(inner: &Inner) {
 
                 // The others may have to repeat a failed election. This time does not grow with the silence, because
                 // only this node can win if a successor fails.
-                inner.leadership.votes().abstain(progress.term, IN_FLIGHT_WAIT_MAX + first_silence + 2 * disk_delay);
+                inner.abstain(progress.term, IN_FLIGHT_WAIT_MAX + first_silence + 2 * disk_delay);
                 stop_entries(inner, &successors, progress.term).await;
 
                 // The head start ends first, because a successor may fail meanwhile.
@@ -168,6 +168,15 @@ fn followers(inner: &Inner) -> BTreeSet<NodeId> {
     let mut followers = inner.voters();
     followers.remove(&inner.config.node);
     followers
+}
+
+impl Inner {
+    /// If this node is in `term`, keeps it from starting an election for some time.
+    pub(crate) fn abstain(&self, term: u64, length: Duration) {
+        if self.leadership.votes().current_vote().is_some_and(|(own_term, _)| own_term == term) {
+            self.directory.gate.abstain(length);
+        }
+    }
 }
 
 /// Asks all followers but the `successors` to start no election for some time.

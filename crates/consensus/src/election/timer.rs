@@ -5,7 +5,7 @@
 //! never vote sooner, because the leader's read lease depends on it. A partitioned or paused leader closes no
 //! connection, so it is replaced on openraft's timer.
 //!
-//! Only liveness depends on this module. Every election begins with a pre-vote, and both openraft and the `vote_hold`
+//! Only liveness depends on this module. Every election begins with a pre-vote, and both openraft and the `gate`
 //! module reject it while a leader may hold a lease.
 
 use std::future::pending;
@@ -82,7 +82,7 @@ impl Inner {
             if self.leadership.contact().get(leader).accepted != accepted {
                 return;
             }
-            if self.check_may_vote().is_ok() {
+            if self.directory.gate.may_vote().is_ok() {
                 CodeProbe::EarlyElection.hit();
                 let with_pre_vote = true;
                 // This fails only if openraft has stopped.

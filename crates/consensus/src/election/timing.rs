@@ -15,6 +15,18 @@ const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// after a restart.
 pub(crate) const VOTE_HOLD_MAX: Duration = Duration::from_millis(700);
 
+/// The longest supported round trip, whatever the election timeout.
+pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// How long a peer may take to respond to a query from memory, including the time to connect.
+pub(super) const QUERY_TIMEOUT: Duration = ROUND_TRIP_MAX.saturating_mul(2);
+
+/// The syncs of two saves of a vote, for which a candidate or a voter waits in an election.
+pub(super) const TWO_SAVES_SYNCS: u32 = 4;
+
+/// Limits the pause of elections after a disk that hung has recovered.
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(5);
+
 // `Timing::default` skips the validation, so the defaults must satisfy it.
 const _: () = assert!(
     ELECTION_TIMEOUT_MIN.as_millis() <= VOTE_HOLD_MAX.as_millis()

@@ -190,8 +190,11 @@ impl Group {
     /// expire. The caller guarantees that all members were down at the same time before these were started: a lease
     /// ends with the node that holds it.
     pub async fn elect_after_full_restart(nodes: &[Self]) {
+        let mut restarted = BTreeSet::new();
         for node in nodes {
-            node.inner.leadership.record_full_restart();
+            if node.inner.directory.gate.record_full_restart() {
+                restarted.insert(node.node());
+            }
         }
 
         // Only a voter whose log is as recent as the others' can win. Prefer the lowest ID, as a new group does.
@@ -202,7 +205,7 @@ impl Group {
             .max_by_key(|(status, _)| (status.last_log_leader, status.last_log, Reverse(status.node)));
         if let Some((status, node)) = best
             && status.voters.len() > 1
-            && node.inner.leadership.has_restarted()
+            && restarted.contains(&status.node)
         {
             // If this fails, the usual election timeout applies.
             let _ = node.inner.raft.trigger().elect(WITH_PRE_VOTE).await;
@@ -273,16 +276,14 @@ impl Inner {
             world.blocking.run(open).await.map_err(|error| StartError::Storage(error.to_string()))?
         };
 
-        let log = LogStorage::new(store.clone(), world.blocking);
+        let directory = PeerDirectory::new(&config, links.clone(), world.clone());
+        let log = LogStorage::new(store.clone(), world.blocking, directory.gate.clone());
         let vote_tracker = log.vote_tracker();
         let purges = log.purges();
         let pending_writes = log.pending_writes();
-        let directory = PeerDirectory::new(&config, links.clone(), world.clone());
 
         // A restarted node must not stand for election yet.
         let enable_elections = !plan.has_voted;
-        let restart_hold =
-            if plan.has_voted && world.switches().skips(Mechanism::VoteHold) { Duration::ZERO } else { VOTE_HOLD_MAX };
         let raft_config = raft_config(&config, world.switches(), enable_elections).map_err(StartError::Raft)?;
 
         // Start openraft, whose random election timeouts follow from this seed.
@@ -299,13 +300,16 @@ impl Inner {
             .in_background(Runtime::scope(u64::from_le_bytes(seed), new_raft))
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;
+        if plan.has_voted {
+            directory.gate.hold_after_restart(restart_hold(world.switches()));
+        }
 
         Ok(Self {
             metrics: raft.metrics(),
             readiness: Default::default(),
             proposer: Proposer::new(RequestIdGenerator::new(config.node, plan.start_number)),
             reads: Default::default(),
-            leadership: Leadership::new(vote_tracker, plan.has_voted, restart_hold),
+            leadership: Leadership::new(vote_tracker),
             bootstrap: Bootstrap::new(plan.is_newcomer),
             snapshots: Default::default(),
             purges,
@@ -370,13 +374,18 @@ impl Inner {
         let jitter = Duration::from_millis(u64::from_le_bytes(random_bytes) % spread_ms);
 
         let closed = closing.wait_for(|closing| *closing);
-        if tokio::time::timeout(self.leadership.restart_hold() + jitter, closed).await.is_err() {
+        if tokio::time::timeout(restart_hold(self.world.switches()) + jitter, closed).await.is_err() {
             // The hold has passed and the node is not closing, so enable elections.
             self.raft.runtime_config().elect(true);
             // The pre-vote has no effect if there is a leader.
             let _ = self.raft.trigger().elect(WITH_PRE_VOTE).await;
         }
     }
+}
+
+/// Returns how long a node withholds its vote after a restart.
+fn restart_hold(switches: Switches) -> Duration {
+    if switches.skips(Mechanism::VoteHold) { Duration::ZERO } else { VOTE_HOLD_MAX }
 }
 
 /// Returns openraft's configuration. `enable_elections` is whether the node may start an election right away.

@@ -10,6 +10,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
+use crate::election::gate::ElectionGate;
 use crate::election::vote_tracker::VoteTracker;
 use crate::raft::format;
 use crate::raft::pending_writes::PendingWrites;
@@ -23,16 +24,18 @@ pub(crate) struct LogStorage {
     store: Store,
     blocking: Blocking,
     vote_tracker: VoteTracker,
+    gate: ElectionGate,
     purges: Purges,
     pending_writes: PendingWrites,
 }
 
 impl LogStorage {
-    pub(crate) fn new(store: Store, blocking: Blocking) -> Self {
+    pub(crate) fn new(store: Store, blocking: Blocking, gate: ElectionGate) -> Self {
         Self {
             store,
             blocking,
             vote_tracker: VoteTracker::default(),
+            gate,
             purges: Purges::default(),
             pending_writes: PendingWrites::default(),
         }
@@ -139,9 +142,10 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = format::encode(vote);
         let save = self.write(move |store| store.save_vote(bytes));
-        self.vote_tracker.record_and_save(vote, save).await?;
+        self.vote_tracker.record(vote);
+        self.gate.pause_for_save(vote, save).await?;
 
-        if let Some(extend_pause) = self.vote_tracker.pause_extension() {
+        if let Some(extend_pause) = self.gate.pause_extension() {
             // The store remembers a disk error, and the node then stops.
             self.store.probe_write(VoteFile::Log, Box::new(move |_| extend_pause()));
         }

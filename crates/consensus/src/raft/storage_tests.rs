@@ -14,6 +14,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::vote::RaftLeaderId as _;
 use openraft::{StorageError, StorageHelper};
 
+use crate::election::gate::ElectionGate;
 use crate::raft::format;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::types::{Entry, LeaderId, LogId, Runtime, SnapshotMeta, StoredMembership, TypeConfig};
@@ -31,7 +32,7 @@ impl StoreBuilder<TypeConfig, LogStorage, StateMachine, tempfile::TempDir> for R
         let node = 1;
         let (machine, _) =
             StateMachine::open(&region, node, store.clone(), Blocking::Threads, keyrum_types::Switches::NONE).unwrap();
-        Ok((dir, LogStorage::new(store, Blocking::Threads), machine))
+        Ok((dir, LogStorage::new(store, Blocking::Threads, ElectionGate::default()), machine))
     }
 }
 
@@ -73,7 +74,7 @@ async fn store_after_interrupted_installation() -> Store {
 async fn a_log_that_ends_before_the_snapshot_is_reset() {
     let store = store_after_interrupted_installation().await;
     let mut machine = open_machine(&store);
-    let mut log = LogStorage::new(store.clone(), Blocking::Inline);
+    let mut log = LogStorage::new(store.clone(), Blocking::Inline, ElectionGate::default());
     let mut helper = StorageHelper::<TypeConfig, _, _>::new(&mut log, &mut machine).with_id(1);
     let seed = 1;
     Runtime::scope(seed, helper.get_initial_state()).await.unwrap();

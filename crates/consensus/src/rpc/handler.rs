@@ -169,7 +169,7 @@ pub(crate) async fn handle_query(inner: &Inner, query: Query) -> QueryResponse {
         Query::ProbeWithout(leader) => QueryResponse::Probed(Box::pin(inner.probe_without(leader)).await),
         Query::TransmitTime(nodes) => QueryResponse::TransmitTime(Box::pin(inner.quorum_transmit_time(nodes)).await),
         Query::Abstain(term, length) => {
-            inner.leadership.votes().abstain(term, length);
+            inner.abstain(term, length);
             QueryResponse::Abstains
         }
         Query::DeliveryProgress(to, known) => {
@@ -219,22 +219,21 @@ async fn handle_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String>
         return encode_raft_response(inner.raft.vote(request).await);
     }
 
-    inner.check_may_vote()?;
+    inner.directory.gate.may_vote()?;
     let response = inner.raft.vote(request).await;
     // An append may have overtaken this request and renewed the lease.
-    inner.check_may_vote()?;
+    inner.directory.gate.may_vote()?;
     encode_raft_response(response)
 }
 
 /// Passes a pre-vote request to openraft. Fails while this node must not vote, or an election is in progress.
 async fn handle_pre_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String> {
     inner.check_admitted()?;
-    inner.check_may_vote()?;
-    inner.leadership.votes().check_no_election()?;
+    inner.directory.gate.may_pre_vote()?;
 
     let response = inner.raft.pre_vote(decode_raft_request(body)?).await;
     // Check again, because this request may have been queued behind a vote that started an election.
-    inner.leadership.votes().check_no_election()?;
+    inner.directory.gate.may_pre_vote()?;
     encode_raft_response(response)
 }
 

@@ -11,7 +11,7 @@ use keyrum_runtime::{World, lock};
 use keyrum_types::{LogIndex, NodeId, Region};
 use tokio::sync::watch;
 
-use crate::election::vote_hold::VoteHold;
+use crate::election::gate::ElectionGate;
 use crate::group::config::GroupConfig;
 use crate::raft::types::LogId;
 use crate::rpc::query::{Query, QueryResponse};
@@ -60,8 +60,7 @@ impl TransferTimeouts {
 
 /// Resolves node IDs to addresses, and creates and caches the RPC clients for those nodes.
 ///
-/// It also holds the state that openraft's RPC clients share with the rest of the node, such as `vote_hold`: until when
-/// this node must not vote, to protect its leader's read lease.
+/// It also holds the state that openraft's RPC clients share with the rest of the node.
 pub(crate) struct PeerDirectory {
     region: Region,
     /// The highest commit index that this node has sent to a follower as leader. The follower may apply that entry
@@ -75,7 +74,7 @@ pub(crate) struct PeerDirectory {
     pub(crate) term_without_entries: AtomicU64,
     /// The same for heartbeats.
     pub(crate) term_without_heartbeats: AtomicU64,
-    pub(crate) vote_hold: VoteHold,
+    pub(crate) gate: ElectionGate,
     pub(crate) snapshot_transfers: SnapshotTransferTracker,
     pub(crate) snapshot_timeouts: TransferTimeouts,
     pub(crate) history_timeouts: TransferTimeouts,
@@ -99,7 +98,7 @@ impl PeerDirectory {
             first_sent_index: watch::Sender::new(0),
             term_without_entries: AtomicU64::new(0),
             term_without_heartbeats: AtomicU64::new(0),
-            vote_hold: VoteHold::default(),
+            gate: ElectionGate::default(),
             snapshot_transfers: SnapshotTransferTracker::default(),
             snapshot_timeouts: TransferTimeouts::default(),
             history_timeouts: TransferTimeouts::default(),

@@ -173,7 +173,7 @@ impl RaftClient {
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if request.leadership_transfer_from.is_none() {
-            self.directory.vote_hold.check().map_err(unreachable_error)?;
+            self.directory.gate.may_vote().map_err(unreachable_error)?;
         }
 
         // The winner's first heartbeat must arrive before its voters start an election of their own.
@@ -291,7 +291,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.vote_tracker.check_may_campaign().map_err(unreachable_error)?;
+        self.directory.gate.may_campaign().map_err(unreachable_error)?;
         if self.directory.world.switches().skips(Mechanism::PreVote) {
             let last_log_id = None;
             let is_granted = true;
