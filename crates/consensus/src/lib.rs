@@ -22,7 +22,7 @@ mod state_machine;
 #[cfg(test)]
 mod test_node;
 
-pub use election::timing::{Timing, TimingError};
+pub use election::timing::{PROPOSE_TIMEOUT, Timing, TimingError, UNFIT_LEADER_MAX};
 pub use group::Group;
 pub use group::config::{GroupConfig, StartError, StopReason};
 pub use group::domain_key_check::is_new;

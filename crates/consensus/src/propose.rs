@@ -29,13 +29,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::election::leader_change::until_new_leader;
+use crate::election::timing::PROPOSE_TIMEOUT;
 use crate::group::{Group, Inner};
 use crate::raft::types::{ApplyResult, EncodedProposal};
 use crate::state_machine::denials::APPLY_WAIT;
 use crate::state_machine::digest_check::DigestResponse;
-
-/// How long a proposal may take. It leaves time for the round trip, so that the client gets a response within 5 s.
-pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// The longest pause before a proposal is submitted again to the same leader.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(20);
@@ -422,7 +420,7 @@ impl Inner {
             if let Some(reason) = self.proposer.suspension() {
                 return ProposeResponse::MutationsStopped { reason };
             }
-            if self.leadership.heartbeats_paused() {
+            if self.silence().is_some() {
                 return ProposeResponse::NotLeader;
             }
 
@@ -468,7 +466,7 @@ impl Inner {
         let acked = self.metrics.borrow_watched().last_quorum_acked;
         let has_slow_quorum = acked.is_some_and(|acked| acked.elapsed() < timeout * 3);
 
-        has_time && has_slow_quorum && !self.leadership.heartbeats_paused() && !planted::is(Bug::LapsedLeaseRejects)
+        has_time && has_slow_quorum && self.silence().is_none() && !planted::is(Bug::LapsedLeaseRejects)
     }
 }
 

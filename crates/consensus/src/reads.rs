@@ -44,6 +44,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::election::leader_change::until_new_leader;
+use crate::election::silence::Stage;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
 use crate::rpc::query::{Query, QueryResponse};
@@ -423,8 +424,8 @@ impl Inner {
             return Some(index);
         }
 
-        // openraft's check is a heartbeat, which would keep followers from electing another leader.
-        if self.leadership.heartbeats_paused() {
+        // openraft's check is a heartbeat, which a silent leader does not send.
+        if self.silence() == Some(Stage::NoMessages) {
             return None;
         }
 

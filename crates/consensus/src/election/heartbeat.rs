@@ -7,9 +7,8 @@
 //! them in experiments. A group with one member sends none.
 //!
 //! A follower that still receives heartbeats withholds its vote, and the remaining nodes might need that vote to elect
-//! a new leader. A leader without a quorum therefore stops sending heartbeats for three election timeouts, or until a
-//! quorum responds again. It also rejects writes, because their entries would act as heartbeats. If it still has no
-//! quorum, it pauses again for twice as long, because followers may have a longer election timeout.
+//! a new leader. A leader without a quorum therefore falls silent for three election timeouts, or until a quorum
+//! responds again. If it still has none, it does so for twice as long, because followers may have a longer timeout.
 //!
 //! openraft's `quorum_loss_probe_interval` is not used. It relies on heartbeat responses, which wait while the follower
 //! saves a vote or truncates its log, so a slow disk would depose a healthy leader.
@@ -24,11 +23,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::silence::Stage;
+use super::timing::SILENT_CHECK_INTERVAL;
 use crate::group::Inner;
 use crate::rpc::query::{Query, QueryResponse};
-
-/// How often a leader checks for a quorum while its heartbeats are paused.
-const PAUSED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends heartbeats and checks the quorum whenever this node leads, until the node closes.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
@@ -74,8 +72,7 @@ impl Inner {
     /// Sends heartbeats whenever this node leads, until openraft stops.
     async fn send_heartbeats(&self) {
         while self.wait_for_followers().await {
-            let is_paused = self.leadership.heartbeats_paused();
-            if !is_paused && self.raft.trigger().heartbeat().await.is_err() {
+            if self.silence() != Some(Stage::NoMessages) && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
             self.world.sleep_aligned(self.config.timing.heartbeat()).await;
@@ -85,6 +82,11 @@ impl Inner {
     /// Returns how often a leader checks its quorum: somewhat more than once per election timeout, 500 ms by default.
     fn quorum_check_interval(&self) -> Duration {
         self.config.timing.election_timeout() * 5 / 7
+    }
+
+    /// Returns how silent this node is in its current term.
+    pub(crate) fn silence(&self) -> Option<Stage> {
+        self.directory.silence.stage(self.leadership.votes().current_vote()?.0)
     }
 
     /// Returns whether this node considers itself the leader.
@@ -109,34 +111,32 @@ impl Inner {
         self.leads() && !has_recent_quorum_ack && self.voters().len() > 1 && !is_followed.await && self.leads()
     }
 
-    /// Pauses heartbeats for up to `periods` times three election timeouts, and returns whether the quorum is still
-    /// missing.
+    /// Falls silent for up to `periods` times three election timeouts, and returns whether the quorum is still missing.
     async fn pause_heartbeats(&self, periods: u32) -> bool {
         tracing::warn!(region = %self.config.region, node = self.config.node,
             "this leader has lost its quorum and is pausing heartbeats so that another node can be elected");
-        self.leadership.set_heartbeats_paused(true);
-
-        let mut lacks_quorum = true;
-        for period in 0..periods {
-            // A voter that rejects this node may have voted in a later term, and only a heartbeat makes this node learn
-            // of that term. So end the pause in that case too.
-            if !lacks_quorum || period > 0 && self.is_rejected_by_a_voter().await {
-                break;
-            }
-
-            // Long enough for the followers to stop withholding their votes, and for two elections.
-            let until = Instant::now() + 3 * self.config.timing.election_timeout();
-            while Instant::now() < until {
-                lacks_quorum = self.is_leader_without_quorum().await;
-                if !lacks_quorum {
+        let lacks_quorum = async {
+            for period in 0..periods {
+                // A voter that rejects this node may have voted in a later term, and only a heartbeat makes this node
+                // learn of that term.
+                if period > 0 && self.is_rejected_by_a_voter().await {
                     break;
                 }
-                sleep(PAUSED_CHECK_INTERVAL).await;
-            }
-        }
 
-        self.leadership.set_heartbeats_paused(false);
-        lacks_quorum
+                // Long enough for the followers to stop withholding their votes, and for two elections.
+                let until = Instant::now() + 3 * self.config.timing.election_timeout();
+                while Instant::now() < until {
+                    if !self.is_leader_without_quorum().await {
+                        return false;
+                    }
+                    sleep(SILENT_CHECK_INTERVAL).await;
+                }
+            }
+            true
+        };
+
+        let term = self.metrics.borrow_watched().current_term;
+        self.directory.silence.during(term, Stage::NoMessages, lacks_quorum).await
     }
 
     /// Returns whether a voter responds that it does not follow this node.

@@ -1,6 +1,6 @@
 //! A node's record of its group's leader, and of its own part in elections.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use keyrum_types::NodeId;
 use tokio::sync::watch;
@@ -17,7 +17,6 @@ pub(crate) struct Leadership {
     votes: VoteTracker,
     /// The last term whose leadership this node has begun to transfer, or 0.
     transferred_term: AtomicU64,
-    heartbeats_paused: AtomicBool,
 }
 
 impl Leadership {
@@ -28,7 +27,6 @@ impl Leadership {
             contact: LeaderContact::default(),
             votes,
             transferred_term: AtomicU64::new(0),
-            heartbeats_paused: AtomicBool::new(false),
         }
     }
 
@@ -73,14 +71,5 @@ impl Leadership {
 
     pub(crate) fn is_transferring(&self, term: u64) -> bool {
         self.transferred_term.load(Ordering::Acquire) >= term
-    }
-
-    /// Returns whether this leader has lost its quorum and pauses its heartbeats. See the `heartbeat` module.
-    pub(crate) fn heartbeats_paused(&self) -> bool {
-        self.heartbeats_paused.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn set_heartbeats_paused(&self, is_paused: bool) {
-        self.heartbeats_paused.store(is_paused, Ordering::Release);
     }
 }

@@ -1,6 +1,6 @@
 //! Measures how wide a link is, as the time that it takes to transmit a *test batch*.
 //!
-//! A leader that cannot commit compares its links with those of its followers; see the `stalled_commits` module.
+//! A leader that cannot commit compares its links with those of its followers; see the `succession` module.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use keyrum_peers::{PeerClient, Purpose, RpcKind};
 use keyrum_types::{NodeId, UnixMillis};
 use tokio::time::Instant;
 
-use super::hung_disk::PEER_PROBE_TIMEOUT;
+use super::other_quorum::PEER_PROBE_TIMEOUT;
 use super::timing::ROUND_TRIP_MAX;
 use crate::group::Inner;
 use crate::rpc::pacer::transmit_allowance;
@@ -71,11 +71,11 @@ impl Inner {
 
     /// Returns that time for each of `nodes` that reports one.
     pub(super) async fn ask_for_transmit_times(&self, nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Duration> {
-        let request = &Query::TransmitTime(nodes.clone());
+        let query = &Query::TransmitTime(nodes.clone());
         let ask = |node| async move {
-            match self.directory.request_client(node).call(RpcKind::ReadIndex, request, PEER_PROBE_TIMEOUT).await {
-                Ok(QueryResponse::TransmitTime(time)) => Some((node, time?)),
-                Ok(_) | Err(_) => None,
+            match self.directory.query(node, query, PEER_PROBE_TIMEOUT).await? {
+                QueryResponse::TransmitTime(time) => Some((node, time?)),
+                _ => None,
             }
         };
         join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten().collect()

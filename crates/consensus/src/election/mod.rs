@@ -7,15 +7,17 @@ pub(crate) mod leadership;
 mod follower_tests;
 pub(crate) mod gate;
 pub(crate) mod heartbeat;
-pub(crate) mod hung_disk;
 pub(crate) mod leader_change;
 pub(crate) mod leader_contact;
 mod link_width;
+mod other_quorum;
 #[cfg(test)]
 mod restart_tests;
-pub(crate) mod stalled_commits;
+pub(crate) mod silence;
+pub(crate) mod step_down;
 #[cfg(test)]
 mod stopped_peer_tests;
+mod succession;
 pub(crate) mod timer;
 pub(crate) mod timing;
 mod transfer;

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::hung_disk::ask_for_quorum;
 use crate::test_node::{config, start, world};
 use crate::{Group, GroupConfig};
 
@@ -27,12 +26,12 @@ async fn start_three() -> (Group, Vec<Group>) {
 async fn stopped_followers_are_neither_successors_nor_rivals() {
     let (leader, followers) = start_three().await;
     let nodes = BTreeSet::from_iter(followers.iter().map(Group::node));
-    assert_eq!(ask_for_quorum(&leader.inner, &nodes).await.as_ref(), Some(&nodes));
+    assert_eq!(leader.inner.ask_for_quorum().await.as_ref(), Some(&nodes));
 
     for follower in &followers {
         follower.inner.stop("the disk is full".to_owned());
     }
-    assert_eq!(ask_for_quorum(&leader.inner, &nodes).await, None);
+    assert_eq!(leader.inner.ask_for_quorum().await, None);
     assert!(!leader.inner.is_rejected_by_a_voter().await);
 }
 

@@ -1,4 +1,4 @@
-//! The heartbeat interval, election timeout and lease period, and how they depend on each other.
+//! The durations of elections, leases and giving way, and how they depend on each other.
 //!
 //! After a message from its leader, a follower grants no vote for a time, the *vote hold*. No other leader can be
 //! elected meanwhile, so the leader has a *lease*: it may serve reads without contacting a quorum.
@@ -26,6 +26,43 @@ pub(super) const TWO_SAVES_SYNCS: u32 = 4;
 
 /// Limits the pause of elections after a disk that hung has recovered.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// How often a leader that has lost its quorum checks whether it is back.
+pub(super) const SILENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a proposal may take. It leaves time for the round trip, so that the client gets a response within 5 s.
+pub const PROPOSE_TIMEOUT: Duration = Duration::from_millis(4500);
+
+/// The longest write to the disk that a proposal can afford, because it may have to wait for two.
+pub(crate) const WRITE_LATENCY_MAX: Duration = PROPOSE_TIMEOUT.checked_div(2).unwrap();
+
+/// How often a leader checks its disk and its commits. Counting checks, and not time, makes a paused process harmless.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a leader's disk may hang, or its commits stall, before it looks for a successor.
+pub(super) const STALL_MAX: Duration = Duration::from_secs(15);
+pub(super) const STALLED_CHECKS: usize = STALL_MAX.div_duration_f32(CHECK_INTERVAL) as usize;
+
+/// The number of checks after which an uncommitted entry is *late*. With more, every request could time out unnoticed.
+pub(super) const LATE_CHECKS: usize = PROPOSE_TIMEOUT.div_duration_f32(CHECK_INTERVAL) as usize;
+
+/// How long a leader waits for its entries in flight. It covers small batches on a narrow link, and a slow sync.
+pub(super) const IN_FLIGHT_WAIT_MAX: Duration = Duration::from_secs(6);
+
+/// How long a leader that must give way keeps its followers from electing another, apart from the time of its probes.
+pub const UNFIT_LEADER_MAX: Duration = STALL_MAX.saturating_add(CHECK_INTERVAL).saturating_add(IN_FLIGHT_WAIT_MAX);
+
+/// The length of its first silence, in election timeouts. It covers the messages in flight and two elections.
+pub(super) const SILENT_TIMEOUTS: u32 = 6;
+
+/// The most that slow disks add to a silence.
+pub(super) const SLOW_ELECTION_MAX: Duration = WRITE_LATENCY_MAX.saturating_mul(TWO_SAVES_SYNCS);
+
+/// How many times as wide as the leader's links a successor's must be. Entries in flight take a smaller share of them.
+pub(super) const SPEEDUP_MIN: u32 = 8;
+
+/// A link that transmits the test batch within this time is wide enough, however wide other links are.
+pub(super) const WIDE_LINK_TIME: Duration = Duration::from_millis(50);
 
 // `Timing::default` skips the validation, so the defaults must satisfy it.
 const _: () = assert!(

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use crate::bootstrap::progress::Bootstrap;
 use crate::election::leadership::Leadership;
 use crate::election::timing::VOTE_HOLD_MAX;
-use crate::election::{heartbeat, hung_disk, stalled_commits, timer};
+use crate::election::{heartbeat, step_down, timer};
 use crate::group::config::{GroupConfig, StartError};
 use crate::group::node_identity::RequestIdGenerator;
 use crate::group::{Group, Inner, Raft, domain_key_check, node_identity};
@@ -347,8 +347,7 @@ impl Inner {
         tasks.spawn_background(digest_check::compare_forever(self.clone(), closing()));
         tasks.spawn_background(backfill::fill_forever(self.clone(), closing()));
         tasks.spawn_background(heartbeat::watch(self.clone(), closing()));
-        tasks.spawn_background(hung_disk::watch(self.clone(), closing()));
-        tasks.spawn_background(stalled_commits::watch(self.clone(), closing()));
+        tasks.spawn_background(step_down::watch(self.clone(), closing()));
         tasks.spawn_background(timer::watch(self.clone(), closing()));
         tasks.spawn_background(membership::finish_changes(self.clone(), closing()));
         tasks.spawn_background(readiness::watch(self.clone(), closing()));

@@ -13,17 +13,14 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::{Cause, NotReady, UNSYNCED_AGE_MAX, hung_disk_reason, links};
+use crate::election::timing::{PROPOSE_TIMEOUT, WRITE_LATENCY_MAX};
 use crate::group::status::NodeStatus;
 use crate::group::{Group, Inner};
 use crate::membership::probed_node::ProbedNode;
-use crate::propose::PROPOSE_TIMEOUT;
 
 /// The longest time that [`Group::probe`] takes. By then, a write that has not finished makes the node unready.
 pub const PROBE_TIMEOUT: Duration = UNSYNCED_AGE_MAX.saturating_add(Duration::from_millis(500));
 const _: () = assert!(links::PROBE_LIMIT_MAX.as_millis() < PROBE_TIMEOUT.as_millis());
-
-/// The longest write that a request can afford. It may have to wait for two, and times out after 4.5 s.
-const WRITE_LATENCY_MAX: Duration = Duration::from_millis(2250);
 
 /// For how long the node's own slow writes make a probe's write unnecessary.
 const SLOW_WRITE_AGE_MAX: Duration = Duration::from_secs(5);

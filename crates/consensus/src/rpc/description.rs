@@ -43,6 +43,7 @@ pub fn describe_request(kind: RpcKind, body: &[u8]) -> Option<(RpcTopic, String)
             | Query::ProbeWithout(_)
             | Query::TransmitTime(_)
             | Query::Abstain(..)
+            | Query::Ping(_)
             | Query::DeliveryProgress(..) => None,
         },
         RpcKind::Propose => {

@@ -12,6 +12,7 @@ use keyrum_types::{LogIndex, NodeId, Region};
 use tokio::sync::watch;
 
 use crate::election::gate::ElectionGate;
+use crate::election::silence::Silence;
 use crate::group::config::GroupConfig;
 use crate::raft::types::LogId;
 use crate::rpc::query::{Query, QueryResponse};
@@ -70,10 +71,7 @@ pub(crate) struct PeerDirectory {
     pub(crate) acknowledged: FollowerAcks,
     /// An append that begins before this index fails, so that the log can be purged. See the `compaction` module.
     pub(crate) first_sent_index: watch::Sender<LogIndex>,
-    /// The term whose entries are not sent, or 0. See the `stalled_commits` module.
-    pub(crate) term_without_entries: AtomicU64,
-    /// The same for heartbeats.
-    pub(crate) term_without_heartbeats: AtomicU64,
+    pub(crate) silence: Silence,
     pub(crate) gate: ElectionGate,
     pub(crate) snapshot_transfers: SnapshotTransferTracker,
     pub(crate) snapshot_timeouts: TransferTimeouts,
@@ -96,8 +94,7 @@ impl PeerDirectory {
             sent_commit_index: AtomicU64::new(0),
             acknowledged: FollowerAcks::default(),
             first_sent_index: watch::Sender::new(0),
-            term_without_entries: AtomicU64::new(0),
-            term_without_heartbeats: AtomicU64::new(0),
+            silence: Silence::default(),
             gate: ElectionGate::default(),
             snapshot_transfers: SnapshotTransferTracker::default(),
             snapshot_timeouts: TransferTimeouts::default(),

@@ -29,8 +29,10 @@ pub(crate) enum Query {
     DeliveryProgress(Region, DeliveryProgress),
     /// Makes a node measure how fast it can transmit a batch to a quorum of these nodes.
     TransmitTime(BTreeSet<NodeId>),
-    /// Asks a follower of this term's leader to start no election for this long.
+    /// Asks a follower of this term's leader to start no election for this long. Zero ends an earlier abstention.
     Abstain(u64, Duration),
+    /// Queries a node for those of these nodes that respond to it. A node of 1.10.0 fails this, which counts as silence.
+    Ping(BTreeSet<NodeId>),
 }
 
 /// The response to a [`Query`].

@@ -23,6 +23,7 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use crate::election::silence::Stage;
 use crate::election::timing::Timing;
 use crate::election::vote_tracker::VoteTracker;
 use crate::raft::format::{AppendResponse, Format};
@@ -205,12 +206,9 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let term = rpc.vote.leader_id.term;
-        let silent_term = match self.purpose {
-            Purpose::Heartbeat => &self.directory.term_without_heartbeats,
-            _ => &self.directory.term_without_entries,
-        };
-        if term == silent_term.load(Ordering::Relaxed) {
-            return Err(unreachable_error("this leader is giving way to another").into());
+        let blocking_stage = if self.purpose == Purpose::Heartbeat { Stage::NoMessages } else { Stage::NoEntries };
+        if self.directory.silence.stage(term) >= Some(blocking_stage) {
+            return Err(unreachable_error("this leader is silent, so that another can be elected").into());
         }
 
         // Record the commit index before the follower can apply it, because later read indexes must cover it.
