@@ -149,13 +149,14 @@ impl Inner {
         for node in members.into_iter().filter(|node| *node != self.config.node) {
             let peer = self.directory.request_client(node);
             let sent_at = Instant::now();
-            let timeouts = &self.directory.history_timeouts;
-            let timeout = timeouts.at_least(node, PEER_TIMEOUT);
-            let part: Result<HistoryPart, _> = peer.call(RpcKind::History, &from, timeout).await;
-            match &part {
-                Ok(_) => timeouts.record_success(node, sent_at.elapsed()),
-                Err(error) => timeouts.record_failure(node, error),
+            let mut timeout = self.directory.history_timeouts.get(node);
+            let part: Result<HistoryPart, _> = peer.call(RpcKind::History, &from, timeout.at_least(PEER_TIMEOUT)).await;
+            if part.is_ok() {
+                timeout.record_success(sent_at.elapsed());
+            } else if let Some(waited) = part.as_ref().err().and_then(|error| error.timed_out_after()) {
+                timeout.record_timeout(waited);
             }
+            self.directory.history_timeouts.set(node, timeout);
 
             // A peer that does not respond, or has not applied `from` yet, may have the range later.
             let Some(mut part) = part.ok().filter(|part| part.through >= from) else {

@@ -4,7 +4,7 @@
 //! Round-trip time and the receiver's sync do not depend on a batch's size, so they are measured separately and do not
 //! shrink it.
 //!
-//! An RPC's timeout limits how long the receiver may be silent. It grows with the RPC's size, and doubles each time it
+//! An RPC's timeout limits how long the receiver may be silent. It grows with the RPC's size, and each time it
 //! expires. A receiver that waits for its disk responds to keepalives, so the timeout need cover only their interval
 //! and a round trip, and a connection that breaks meanwhile is soon noticed.
 //!
@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use keyrum_peers::{CallError, PeerClient, RpcKind};
+use keyrum_peers::{AdaptiveTimeout, CallError, PeerClient, RpcKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -41,32 +41,20 @@ pub(crate) struct Pacer {
     /// The part of a call's duration that does not depend on its size, as measured with the smallest batch. It is
     /// `Duration::MAX` before the first call.
     latency: Duration,
-    timeout_factor: u32,
+    /// It only grows here, except for appends. A snapshot starts over after a timeout, so one fast piece must not shrink it.
+    pub(crate) timeout: AdaptiveTimeout,
     /// Whether the last batch took long enough to affect the batch size.
     was_batch_slow: bool,
-    /// Whether the link had time to spare for the last batch.
-    was_link_fast: bool,
 }
 
 impl Pacer {
-    pub(crate) fn new() -> Self {
-        Self {
-            batch_bytes: BATCH_BYTES_MIN,
-            latency: Duration::MAX,
-            timeout_factor: 1,
-            was_batch_slow: false,
-            was_link_fast: true,
-        }
+    pub(crate) fn new(timeout: AdaptiveTimeout) -> Self {
+        Self { batch_bytes: BATCH_BYTES_MIN, latency: Duration::MAX, timeout, was_batch_slow: false }
     }
 
     /// Returns how many bytes the next batch should have.
     pub(crate) fn batch_bytes(&self) -> usize {
         self.batch_bytes
-    }
-
-    /// Returns whether later batches can be larger, as far as the link has shown.
-    pub(crate) fn can_grow(&self) -> bool {
-        self.was_link_fast && self.batch_bytes < BATCH_BYTES_MAX
     }
 
     /// Sends a batch of `bytes` and adapts to the result. `timeout` excludes the time on the link.
@@ -91,12 +79,16 @@ impl Pacer {
         bytes: usize,
         timeout: Duration,
     ) -> Result<A, CallError> {
-        if bytes == 0 || !self.was_batch_slow {
-            return self.call(peer, RpcKind::Append, batch, bytes, timeout).await;
-        }
+        let ((response, storing), elapsed) = if bytes > 0 && self.was_batch_slow {
+            self.send(peer, RpcKind::Append, &(batch, true), bytes, timeout).await?
+        } else {
+            let (response, elapsed) = self.send(peer, RpcKind::Append, batch, bytes, timeout).await?;
+            ((response, Duration::ZERO), elapsed)
+        };
 
-        let ((response, storing), elapsed) = self.send(peer, RpcKind::Append, &(batch, true), bytes, timeout).await?;
-        self.adapt(bytes, elapsed.saturating_sub(storing));
+        let on_link = elapsed.saturating_sub(storing);
+        self.adapt(bytes, on_link);
+        self.timeout.record_success(on_link);
         Ok(response)
     }
 
@@ -112,19 +104,14 @@ impl Pacer {
         // Connecting must not count as latency.
         peer.ensure_connected().await?;
 
-        let limit = (timeout + transmit_allowance(bytes)) * self.timeout_factor;
+        let limit = self.timeout.at_least(timeout + transmit_allowance(bytes));
         let started = Instant::now();
         let response = peer.call_with_keepalive(kind, batch, limit).await;
         let elapsed = started.elapsed();
 
-        // Double the timeout after it has expired, and reset it once even a small batch would not need that.
-        if response.as_ref().is_err_and(|error| error.timed_out_after().is_some()) {
-            self.timeout_factor = self.timeout_factor.saturating_mul(2);
+        if let Some(waited) = response.as_ref().err().and_then(CallError::timed_out_after) {
+            self.timeout.record_timeout(waited);
         }
-        if elapsed < timeout {
-            self.timeout_factor = 1;
-        }
-
         if bytes > 0 {
             self.was_batch_slow = elapsed >= TRANSMIT_TARGET / 2;
         }
@@ -146,11 +133,10 @@ impl Pacer {
 
         // If the batch was too slow, shrink to the size that fits the target, and at least by half. If it was fast,
         // double.
-        self.was_link_fast = transmit < TRANSMIT_TARGET / 2;
         let next = if transmit > TRANSMIT_TARGET {
             let fits = bytes as u128 * TRANSMIT_TARGET.as_micros() / transmit.as_micros();
             (fits as usize).min(self.batch_bytes / 2)
-        } else if self.was_link_fast {
+        } else if transmit < TRANSMIT_TARGET / 2 {
             self.batch_bytes.max(2 * bytes)
         } else {
             self.batch_bytes
@@ -166,7 +152,7 @@ mod tests {
     /// Catches batches that stay large on a narrow link, or stay small on a distant or recovered one.
     #[test]
     fn batches_follow_bandwidth_and_ignore_latency() {
-        let mut pacer = Pacer::new();
+        let mut pacer = Pacer::new(AdaptiveTimeout::default());
         let mut settle = |latency_ms: usize, bytes_per_ms: usize| {
             for _ in 0..20 {
                 let bytes = pacer.batch_bytes();

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use keyrum_peers::{AdaptiveTimeout, CallError, Links, NodeName, PeerClient, Purpose, RpcKind};
+use keyrum_peers::{AdaptiveTimeout, Links, NodeName, PeerClient, Purpose, RpcKind};
 use keyrum_runtime::{World, lock};
 use keyrum_types::{LogIndex, NodeId, Region};
 use tokio::sync::watch;
@@ -43,19 +43,12 @@ impl FollowerAcks {
 pub(crate) struct TransferTimeouts(Mutex<BTreeMap<NodeId, AdaptiveTimeout>>);
 
 impl TransferTimeouts {
-    /// Returns the timeout for a node. `base` is the timeout on a fast link.
-    pub(crate) fn at_least(&self, node: NodeId, base: Duration) -> Duration {
-        lock(&self.0).entry(node).or_default().at_least(base)
+    pub(crate) fn get(&self, node: NodeId) -> AdaptiveTimeout {
+        lock(&self.0).get(&node).copied().unwrap_or_default()
     }
 
-    pub(crate) fn record_success(&self, node: NodeId, elapsed: Duration) {
-        lock(&self.0).entry(node).or_default().record_success(elapsed);
-    }
-
-    pub(crate) fn record_failure(&self, node: NodeId, error: &CallError) {
-        if let Some(waited) = error.timed_out_after() {
-            lock(&self.0).entry(node).or_default().record_timeout(waited);
-        }
+    pub(crate) fn set(&self, node: NodeId, timeout: AdaptiveTimeout) {
+        lock(&self.0).insert(node, timeout);
     }
 }
 
@@ -69,7 +62,7 @@ pub(crate) struct PeerDirectory {
     pub(crate) sent_commit_index: AtomicU64,
     /// The log entries that each follower has acknowledged to this node.
     pub(crate) acknowledged: FollowerAcks,
-    /// An append that begins before this index fails, so that the log can be purged. See the `compaction` module.
+    /// Each update fails one append of each follower that lacks earlier entries. See the `compaction` module.
     pub(crate) first_sent_index: watch::Sender<LogIndex>,
     pub(crate) silence: Silence,
     pub(crate) gate: ElectionGate,

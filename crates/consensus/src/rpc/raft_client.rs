@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyrum_peers::{CallError, PeerClient, Purpose, RpcKind};
+use keyrum_peers::{AdaptiveTimeout, CallError, PeerClient, Purpose, RpcKind};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, Mechanism, NodeId};
 use openraft::entry::RaftEntry;
@@ -21,7 +21,6 @@ use openraft::raft::{
 };
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
 
 use crate::election::silence::Stage;
 use crate::election::timing::Timing;
@@ -78,7 +77,8 @@ impl RaftClientFactory {
                 Purpose::Snapshot => self.directory.dedicated_client(target, purpose),
                 _ => self.directory.shared_client(target, purpose),
             },
-            pacer: Pacer::new(),
+            pacer: Pacer::new(AdaptiveTimeout::default()),
+            first_sent_index: self.directory.first_sent_index.subscribe(),
         }
     }
 }
@@ -92,6 +92,7 @@ pub(crate) struct RaftClient {
     timing: Timing,
     peer: PeerClient,
     pacer: Pacer,
+    first_sent_index: watch::Receiver<LogIndex>,
 }
 
 /// Returns an error after which openraft backs off.
@@ -131,26 +132,10 @@ fn truncate_to_bytes(entries: &mut Vec<Entry>, bytes_max: usize) -> usize {
     bytes
 }
 
-/// Waits until the leader would rather purge the entries from an append's position on than send them. See the
-/// `compaction` module.
-async fn wait_until_too_far_behind(
-    first_sent_index: &watch::Sender<LogIndex>,
-    append: &AppendEntriesRequest<TypeConfig>,
-    can_batches_grow: bool,
-) {
-    let first = append.prev_log_id.map_or(0, |previous| previous.index + 1);
-    let last = append.entries.last().map(RaftEntry::index);
-
-    // Such a follower catches up in a few appends, whereas a snapshot takes six round trips and a dozen syncs.
-    let is_complete = last >= append.leader_commit.map(|committed| committed.index);
-    // openraft sends an empty append before a snapshot, and would delay the snapshot if that failed.
-    let is_spared = is_complete || can_batches_grow || append.entries.is_empty();
-    let spared_until = is_spared.then(|| Instant::now() + APPEND_TIMEOUT_MIN);
-
-    let _ = first_sent_index.subscribe().wait_for(|first_sent| first < *first_sent).await;
-    if let Some(deadline) = spared_until {
-        sleep_until(deadline).await;
-    }
+/// Waits until the leader would rather purge the entries after `previous` than send them. See the `compaction` module.
+async fn wait_until_too_far_behind(first_sent_index: &mut watch::Receiver<LogIndex>, previous: Option<LogId>) {
+    let first = previous.map_or(0, |previous| previous.index + 1);
+    while first_sent_index.changed().await.is_ok() && first >= *first_sent_index.borrow() {}
 }
 
 impl RaftClient {
@@ -217,10 +202,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         }
 
         // Fit the batch and its timeout to the link. openraft sends the remaining entries next.
-        let offered_entries = rpc.entries.len();
         let bytes = truncate_to_bytes(&mut rpc.entries, self.pacer.batch_bytes());
-        // openraft also limits the number of entries, so only a batch that the pacer has shortened can grow.
-        let can_batches_grow = rpc.entries.len() < offered_entries && self.pacer.can_grow();
         let mut timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
         if self.purpose == Purpose::Heartbeat {
             timeout = timeout.max(self.timing.response_timeout());
@@ -244,7 +226,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             // A call that is already running fails too, because it lasts for as long as the follower's disk hangs.
             tokio::select! {
                 biased;
-                () = wait_until_too_far_behind(&self.directory.first_sent_index, &rpc, can_batches_grow) => {
+                () = wait_until_too_far_behind(&mut self.first_sent_index, prev) => {
                     return Err(unreachable_error("the node is too far behind, and gets a snapshot instead").into());
                 }
                 response = call => response,
@@ -338,21 +320,19 @@ mod tests {
 
     use super::*;
 
-    /// Catches an empty append that postpones a purge for as long as the follower's disk hangs, and one that is given up
-    /// at once or without need.
+    /// Catches an append that postpones a purge for as long as the follower's disk hangs, and one that is given up without
+    /// need. Also catches a failure that repeats, because openraft sends an empty append before a snapshot.
     #[tokio::test(start_paused = true)]
-    async fn an_empty_append_is_given_up_only_for_a_purge() {
+    async fn a_purge_fails_one_append_of_a_follower_that_is_behind() {
         let (term, leader, follower_index) = (1, 1, 10);
-        let vote = Vote::new_committed(term, leader);
-        let last = Some(LogId::new(vote.leader_id, follower_index));
-        let append = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
+        let previous = Some(LogId::new(Vote::new(term, leader).leader_id, follower_index));
+        let (first_sent_index, mut updates) = watch::channel(0);
+        let mut fails =
+            async || timeout(Duration::from_secs(60), wait_until_too_far_behind(&mut updates, previous)).await.is_ok();
 
-        for (first_sent, expected) in [(follower_index + 1, None), (follower_index + 2, Some(APPEND_TIMEOUT_MIN))] {
-            let (first_sent_index, can_batches_grow) = (watch::Sender::new(first_sent), false);
-            let began = Instant::now();
-            let wait = wait_until_too_far_behind(&first_sent_index, &append, can_batches_grow);
-            let given_up_after = timeout(Duration::from_secs(60), wait).await.ok().map(|()| began.elapsed());
-            assert_eq!(given_up_after, expected, "the leader sends the entries from {first_sent} on");
-        }
+        first_sent_index.send_replace(follower_index + 1);
+        assert!(!fails().await);
+        first_sent_index.send_replace(follower_index + 2);
+        assert_eq!([fails().await, fails().await], [true, false]);
     }
 }

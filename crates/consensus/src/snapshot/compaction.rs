@@ -14,11 +14,10 @@
 //!
 //! - The leader first purges what all followers have. It requests no further purge while the rest is postponed, so a
 //!   follower that lags steadily gets past it.
-//! - If the entries that the follower lacks outgrow both the log's limit and the snapshot, the leader fails its appends.
-//!   openraft then purges the log, and sends the snapshot. No quorum is waiting for those entries: they are committed.
-//!   After a transfer, the follower may also lack what was written meanwhile. It would otherwise never catch up.
-//!   A follower that only responds late is spared: an append has 1.5 s to succeed if it carries all committed entries or
-//!   none, or if its link allows larger batches.
+//! - If the purge still waits after [`PURGE_GRACE`], and the entries that the follower lacks have outgrown both the log's
+//!   limit and the snapshot, the leader fails its append. openraft then purges the log, and sends the snapshot. No quorum
+//!   is waiting for those entries: they are committed. After a transfer, the follower may also lack what was written
+//!   meanwhile. It would otherwise never catch up.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -48,8 +47,9 @@ const LOG_KEPT_BEHIND_SNAPSHOT: u64 = 1000;
 /// at this interval for as long as a snapshot is due.
 const TRIGGER_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often the log is measured while a purge is postponed.
-const BACKLOG_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a follower gets to pass a purge. It covers a late response, and batches that still grow to fit a slow disk.
+/// Such a follower catches up in a few appends, whereas a snapshot takes six round trips and a dozen syncs.
+const PURGE_GRACE: Duration = Duration::from_secs(10);
 
 /// How long a requested snapshot may take.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,7 +66,8 @@ pub(crate) struct Compaction {
     purged_for_snapshot: Option<LogIndex>,
     /// The last entry of the latest purge that was triggered.
     purge_through: Option<LogIndex>,
-    next_backlog_check: Option<Instant>,
+    /// When that purge was triggered, or when the followers that postpone it were last judged.
+    grace_began: Option<Instant>,
     /// How much more of the log a follower may lack after a transfer, in bytes. Only a transfer raises it.
     transfer_backlog: u64,
     /// Whether a transfer is running or recent, or has postponed the next purge.
@@ -90,16 +91,11 @@ impl Compaction {
 
         if let Some(through) = self.postponed_purge(inner) {
             self.limit_backlog(inner, through);
-        } else {
-            // During a transfer, openraft sends empty appends from the purged log. They need not fail.
-            inner.set_first_sent_index(0);
-
-            if let Some(snapshot) = latest
-                && latest != self.purged_for_snapshot
-                && !inner.keeps_log_for_transfer(self.purged_for_snapshot.unwrap_or(0))
-            {
-                self.purge(inner, snapshot).await;
-            }
+        } else if let Some(snapshot) = latest
+            && latest != self.purged_for_snapshot
+            && !inner.keeps_log_for_transfer(self.purged_for_snapshot.unwrap_or(0))
+        {
+            self.purge(inner, snapshot).await;
         }
 
         self.next_trigger.filter(|_| is_due)
@@ -125,6 +121,7 @@ impl Compaction {
             }
 
             self.purge_through = Some(through);
+            self.grace_began = Some(Instant::now());
             let _ = inner.raft.trigger().purge_log(through).await;
         }
     }
@@ -137,24 +134,24 @@ impl Compaction {
         (metrics.state.is_leader() && !has_begun && !planted::is(Bug::SlowFollowerPinsLog)).then_some(through)
     }
 
-    /// Stops sending the log to the followers that postpone the purge of the entries through `through`, and lack too much.
+    /// Fails one append of each follower that lacks too much, and postpones the purge of the entries through `through`.
+    /// Does so after each grace period, or at once if a longer log could fill the disk.
     fn limit_backlog(&mut self, inner: &Inner, through: LogIndex) {
-        let now = Instant::now();
-        if self.next_backlog_check > Some(now) {
+        let is_late = self.grace_began.is_some_and(|began| began.elapsed() >= PURGE_GRACE);
+        if is_late {
+            self.grace_began = Some(Instant::now());
+        } else if inner.store.log_pressure(inner.store.log_range().purged.unwrap_or(0)) < LogPressure::Critical {
             return;
         }
-        self.next_backlog_check = Some(now + BACKLOG_INTERVAL);
 
-        // openraft starts no append within a triggered purge, so it never retries one that fails here.
-        inner.set_first_sent_index(inner.store.first_log_index_worth_sending(self.transfer_backlog).min(through + 1));
+        // openraft sends no further entries from within a triggered purge, so one failure suffices.
+        let first_sent = inner.store.first_log_index_worth_sending(self.transfer_backlog).min(through + 1);
+        let update = |index: &mut LogIndex| std::mem::replace(index, first_sent) != first_sent || is_late;
+        inner.directory.first_sent_index.send_if_modified(update);
     }
 }
 
 impl Inner {
-    fn set_first_sent_index(&self, first_sent: LogIndex) {
-        self.directory.first_sent_index.send_if_modified(|index| std::mem::replace(index, first_sent) != first_sent);
-    }
-
     /// Returns whether to take a snapshot now: one was requested, the latest is damaged, or the log has enough entries
     /// or bytes. In the last case, a snapshot transfer to a follower postpones the snapshot, unless it is urgent.
     fn is_snapshot_due(&self) -> bool {

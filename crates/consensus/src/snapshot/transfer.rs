@@ -59,18 +59,14 @@ pub(crate) async fn send(
     // The next transfer may have another client, which could not continue this one's connection attempt.
     peer.wait_until_connected().await?;
 
-    let timeouts = &directory.snapshot_timeouts;
+    // The timeout outlives a failed transfer, so the next one waits longer.
+    let mut pacer = Pacer::new(directory.snapshot_timeouts.get(follower));
     let started = Instant::now();
-    let latency = 4 * peer.round_trip().unwrap_or_default();
-    let step_timeout = timeouts.at_least(follower, STEP_TIMEOUT + latency);
-    let sent = send_steps(directory, peer, vote, snapshot, step_timeout).await;
-
-    // Adapt the next transfer's timeout. Only the error of a call (`Some`) reveals something about the link.
-    match sent.as_ref().map_err(|error| error.downcast_ref()) {
-        Ok(_) => timeouts.record_success(follower, started.elapsed()),
-        Err(Some(error)) => timeouts.record_failure(follower, error),
-        Err(None) => {}
+    let sent = send_steps(directory, peer, vote, snapshot, &mut pacer).await;
+    if sent.is_ok() {
+        pacer.timeout.record_success(started.elapsed());
     }
+    directory.snapshot_timeouts.set(follower, pacer.timeout);
     sent
 }
 
@@ -80,7 +76,7 @@ async fn send_steps(
     peer: &PeerClient,
     vote: Vote,
     snapshot: Snapshot,
-    step_timeout: Duration,
+    pacer: &mut Pacer,
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
     let blocking = directory.world.blocking;
     let SnapshotSource::Stored(stored) = snapshot.snapshot else {
@@ -96,9 +92,10 @@ async fn send_steps(
     }
     let header = TransferHeader { vote, meta, digest };
 
-    () = peer.call(RpcKind::SnapshotBegin, &(&header, true), step_timeout).await?;
+    let step_timeout = STEP_TIMEOUT + 4 * peer.round_trip().unwrap_or_default();
+    let no_bytes = 0;
+    () = pacer.call(peer, RpcKind::SnapshotBegin, &(&header, true), no_bytes, step_timeout).await?;
 
-    let mut pacer = Pacer::new();
     loop {
         let chunk;
         (chunk, reader) = blocking.run(move || (reader.next_chunk(), reader)).await;
@@ -113,7 +110,7 @@ async fn send_steps(
         }
     }
 
-    let response = peer.call_with_keepalive(RpcKind::SnapshotEnd, &(), step_timeout).await?;
+    let response = pacer.call(peer, RpcKind::SnapshotEnd, &(), no_bytes, step_timeout).await?;
     transfer.finish();
     Ok(Format::from_layout(response)?)
 }
