@@ -26,6 +26,7 @@ use tokio::sync::watch;
 
 use crate::bootstrap::progress::Bootstrap;
 use crate::election::leadership::Leadership;
+use crate::election::silence::Stage;
 use crate::history::HistoryEntry;
 use crate::membership::voters::Voters;
 use crate::multi_region::remote_regions::RemoteRegions;
@@ -119,7 +120,7 @@ impl Group {
 
     /// Returns whether this node considers itself the leader. It may have been deposed without knowing it.
     pub fn is_leader(&self) -> bool {
-        self.inner.leadership.leader() == Some(self.inner.config.node)
+        self.inner.leads()
     }
 
     /// Returns the latest term that this node knows of.
@@ -181,6 +182,11 @@ impl Group {
     /// Returns the size of the records in this node's Raft log.
     pub fn log_bytes(&self) -> u64 {
         self.inner.store.log_bytes_from(0)
+    }
+
+    /// Returns whether this node leads, but has stopped sending entries so that the other nodes can replace it.
+    pub fn is_giving_way(&self) -> bool {
+        self.is_leader() && self.inner.directory.silence.stages(self.ballot().term).contains(&Stage::NoEntries)
     }
 
     /// Returns the size of this node's latest snapshot, or 0.

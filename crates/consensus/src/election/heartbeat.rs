@@ -13,44 +13,29 @@
 //! openraft's `quorum_loss_probe_interval` is not used. It relies on heartbeat responses, which wait while the follower
 //! saves a vote or truncates its log, so a slow disk would depose a healthy leader.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use futures_util::future::join_all;
 use keyrum_types::Mechanism;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::silence::Stage;
-use super::timing::SILENT_CHECK_INTERVAL;
 use crate::group::Inner;
 use crate::rpc::query::{Query, QueryResponse};
 
-/// Sends heartbeats and checks the quorum whenever this node leads, until the node closes.
-pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
-    let check_quorum = async {
+impl Inner {
+    /// Checks the quorum whenever this node leads, somewhat more than once per election timeout.
+    pub(crate) async fn check_quorum(&self) {
         // The length of the next pause, in periods of three election timeouts.
         let mut pause_periods: u32 = 1;
-        while inner.wait_for_followers().await {
-            sleep(inner.quorum_check_interval()).await;
-            let still_lacks_quorum = inner.is_leader_without_quorum().await
-                && !inner.world.switches().skips(Mechanism::QuorumCheck)
-                && inner.pause_heartbeats(pause_periods).await;
-            // Double the pause, because a follower with a longer election timeout withholds its vote for longer.
+        while self.wait_for_followers().await {
+            sleep(self.config.timing.election_timeout() * 5 / 7).await;
+            let still_lacks_quorum = self.is_leader_without_quorum().await
+                && !self.world.switches().skips(Mechanism::QuorumCheck)
+                && self.pause_heartbeats(pause_periods).await;
             pause_periods = if still_lacks_quorum { pause_periods.saturating_mul(2) } else { 1 };
         }
-    };
-
-    tokio::select! {
-        _ = closing.wait_for(|closing| *closing) => {}
-        () = check_quorum => {}
-        () = inner.send_heartbeats() => {}
     }
-}
 
-impl Inner {
     /// Waits until this node leads a group that has other members. Returns false once openraft has stopped.
     pub(crate) async fn wait_for_followers(&self) -> bool {
         let me = self.config.node;
@@ -70,7 +55,7 @@ impl Inner {
     }
 
     /// Sends heartbeats whenever this node leads, until openraft stops.
-    async fn send_heartbeats(&self) {
+    pub(crate) async fn send_heartbeats(&self) {
         while self.wait_for_followers().await {
             if self.silence() != Some(Stage::NoMessages) && self.raft.trigger().heartbeat().await.is_err() {
                 return;
@@ -79,18 +64,13 @@ impl Inner {
         }
     }
 
-    /// Returns how often a leader checks its quorum: somewhat more than once per election timeout, 500 ms by default.
-    fn quorum_check_interval(&self) -> Duration {
-        self.config.timing.election_timeout() * 5 / 7
-    }
-
     /// Returns how silent this node is in its current term.
     pub(crate) fn silence(&self) -> Option<Stage> {
-        self.directory.silence.stage(self.leadership.votes().current_vote()?.0)
+        self.directory.silence.stages(self.leadership.votes().current_vote()?.0).pop_last()
     }
 
     /// Returns whether this node considers itself the leader.
-    pub(super) fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.leadership.leader() == Some(self.config.node)
     }
 
@@ -115,34 +95,30 @@ impl Inner {
     async fn pause_heartbeats(&self, periods: u32) -> bool {
         tracing::warn!(region = %self.config.region, node = self.config.node,
             "this leader has lost its quorum and is pausing heartbeats so that another node can be elected");
-        let lacks_quorum = async {
-            for period in 0..periods {
-                // A voter that rejects this node may have voted in a later term, and only a heartbeat makes this node
-                // learn of that term.
-                if period > 0 && self.is_rejected_by_a_voter().await {
-                    break;
-                }
+        let _silence = self.directory.silence.begin(self.metrics.borrow_watched().current_term, Stage::NoMessages);
 
-                // Long enough for the followers to stop withholding their votes, and for two elections.
-                let until = Instant::now() + 3 * self.config.timing.election_timeout();
-                while Instant::now() < until {
-                    if !self.is_leader_without_quorum().await {
-                        return false;
-                    }
-                    sleep(SILENT_CHECK_INTERVAL).await;
-                }
+        for period in 0..periods {
+            // A voter that rejects this node may be in a later term, of which only a heartbeat makes this node learn.
+            if period > 0 && self.is_rejected_by_a_voter().await {
+                break;
             }
-            true
-        };
 
-        let term = self.metrics.borrow_watched().current_term;
-        self.directory.silence.during(term, Stage::NoMessages, lacks_quorum).await
+            // Long enough for the followers to stop withholding their votes, and for two elections.
+            let until = Instant::now() + 3 * self.config.timing.election_timeout();
+            while Instant::now() < until {
+                if !self.is_leader_without_quorum().await {
+                    return false;
+                }
+                sleep(self.config.timing.heartbeat() / 2).await;
+            }
+        }
+        true
     }
 
     /// Returns whether a voter responds that it does not follow this node.
     pub(super) async fn is_rejected_by_a_voter(&self) -> bool {
         let query = Query::Follows(self.metrics.borrow_watched().current_term, self.config.node);
-        let ask = |node| self.directory.query(node, &query, self.config.timing.response_timeout());
-        join_all(self.other_voters().into_iter().map(ask)).await.contains(&Some(QueryResponse::Follows(false)))
+        let responses = self.directory.query_all(self.other_voters(), &query, self.config.timing.response_timeout());
+        responses.await.into_values().any(|response| response == QueryResponse::Follows(false))
     }
 }

@@ -9,6 +9,7 @@ use crate::election::leader_contact::LeaderContact;
 use crate::election::vote_tracker::VoteTracker;
 
 /// One node's view of the leadership. Lease reads depend on the orderings of its atomic operations.
+#[derive(Default)]
 pub(crate) struct Leadership {
     leader: watch::Sender<Option<NodeId>>,
     /// How many times this node has learned of a new leader.
@@ -21,13 +22,7 @@ pub(crate) struct Leadership {
 
 impl Leadership {
     pub(crate) fn new(votes: VoteTracker) -> Self {
-        Self {
-            leader: watch::Sender::new(None),
-            leader_changes: AtomicU64::new(0),
-            contact: LeaderContact::default(),
-            votes,
-            transferred_term: AtomicU64::new(0),
-        }
+        Self { votes, ..Self::default() }
     }
 
     /// Returns the leader that this node knows of.

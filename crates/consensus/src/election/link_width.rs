@@ -10,14 +10,9 @@ use keyrum_peers::{PeerClient, Purpose, RpcKind};
 use keyrum_types::{NodeId, UnixMillis};
 use tokio::time::Instant;
 
-use super::other_quorum::PEER_PROBE_TIMEOUT;
-use super::timing::ROUND_TRIP_MAX;
+use super::timing::{ROUND_TRIP_MAX, TEST_BATCH_BYTES};
 use crate::group::Inner;
 use crate::rpc::pacer::transmit_allowance;
-use crate::rpc::query::{Query, QueryResponse};
-
-/// The size of the test batch. It arrives in time at 1 Mbit/s, and not at 128 kbit/s.
-const TEST_BATCH_BYTES: usize = 16 << 10;
 
 /// The durations of two calls that began together.
 #[derive(Clone, Copy)]
@@ -67,18 +62,6 @@ impl Inner {
             voters.is_quorum(|node| node == me || times.get(&node).is_some_and(|time| time <= limit))
         };
         times.values().copied().filter(reaches_quorum).min()
-    }
-
-    /// Returns that time for each of `nodes` that reports one.
-    pub(super) async fn ask_for_transmit_times(&self, nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Duration> {
-        let query = &Query::TransmitTime(nodes.clone());
-        let ask = |node| async move {
-            match self.directory.query(node, query, PEER_PROBE_TIMEOUT).await? {
-                QueryResponse::TransmitTime(time) => Some((node, time?)),
-                _ => None,
-            }
-        };
-        join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten().collect()
     }
 }
 

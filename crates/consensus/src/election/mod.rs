@@ -6,7 +6,7 @@ pub(crate) mod leadership;
 #[cfg(test)]
 mod follower_tests;
 pub(crate) mod gate;
-pub(crate) mod heartbeat;
+mod heartbeat;
 pub(crate) mod leader_change;
 pub(crate) mod leader_contact;
 mod link_width;
@@ -14,11 +14,11 @@ mod other_quorum;
 #[cfg(test)]
 mod restart_tests;
 pub(crate) mod silence;
-pub(crate) mod step_down;
+mod step_down;
 #[cfg(test)]
 mod stopped_peer_tests;
 mod succession;
-pub(crate) mod timer;
+mod timer;
 pub(crate) mod timing;
 mod transfer;
 mod vote_hold;

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use keyrum_types::NodeId;
 use tokio::time::sleep;
@@ -63,9 +62,7 @@ impl Inner {
     pub(crate) async fn ping(&self, mut nodes: BTreeSet<NodeId>) -> ProbedNode {
         nodes.remove(&self.config.node);
         // Any query will do that a node responds to from memory.
-        let ping =
-            |node| async move { self.directory.query(node, &Query::VoteHold, QUERY_TIMEOUT).await.map(|_| node) };
-        let reaches = join_all(nodes.into_iter().map(ping)).await.into_iter().flatten().collect();
+        let reaches = self.directory.query_all(nodes, &Query::VoteHold, QUERY_TIMEOUT).await.into_keys().collect();
 
         // No supported disk takes that long to save a vote.
         ProbedNode { can_acknowledge: self.pending_writes.stalled_for() < PAUSE_MAX, reaches: Some(reaches) }
@@ -74,25 +71,19 @@ impl Inner {
     /// Has every voter except `leader` probe itself, and returns those that can elect a leader and commit without it.
     /// Only this node and the voters that respond to it are considered.
     pub(crate) async fn probe_quorum_without(&self, leader: NodeId) -> Option<BTreeSet<NodeId>> {
-        let voters = self.voter_sets();
-        let peers = voters.all().into_iter().filter(|node| ![leader, self.config.node].contains(node));
-        let probe_peer = |node| async move {
-            match self.directory.query(node, &Query::ProbeWithout(leader), PEER_PROBE_TIMEOUT).await? {
-                QueryResponse::Probed(member) => Some((node, member)),
-                _ => None,
-            }
-        };
-        let (own, peers) = tokio::join!(self.probe_without(leader), join_all(peers.map(probe_peer)));
+        let (peers, query) = (&self.other_voters() - &BTreeSet::from([leader]), Query::ProbeWithout(leader));
+        let responses = self.directory.query_all(peers, &query, PEER_PROBE_TIMEOUT);
+        let (own, responses) = tokio::join!(self.probe_without(leader), responses);
 
-        let mut members = Vec::from_iter(peers.into_iter().flatten());
-        members.push((self.config.node, own));
-        Connectivity::from_iter(members).quorum_without(&voters, Some(leader))
+        let peers = responses.into_iter().filter_map(|(node, response)| match response {
+            QueryResponse::Probed(member) => Some((node, member)),
+            _ => None,
+        });
+        Connectivity::from_iter(peers.chain([(self.config.node, own)])).quorum_without(&self.voter_sets(), Some(leader))
     }
 
     /// Probes this node's disk, and its links to every voter except `leader`.
     pub(crate) async fn probe_without(&self, leader: NodeId) -> ProbedNode {
-        let mut peers = self.voters();
-        peers.remove(&leader);
-        self.probe(peers).await.into()
+        self.probe(&self.voters() - &BTreeSet::from([leader])).await.into()
     }
 }

@@ -6,33 +6,22 @@
 //! quorum needs it times out.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::join;
 use keyrum_peers::Purpose;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{CodeProbe, LogIndex, NodeId};
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::other_quorum::PEER_PROBE_TIMEOUT;
 use super::silence::Stage;
 use super::succession::{Decision, Evidence, Plan, decide};
-use super::timing::{CHECK_INTERVAL, LATE_CHECKS, QUERY_TIMEOUT, STALL_MAX, STALLED_CHECKS};
+use super::timing::{CHECK_INTERVAL, LATE_CHECKS, QUERY_TIMEOUT, STALLED_CHECKS};
 use crate::group::Inner;
 use crate::membership::probed_node::ProbedNode;
-use crate::rpc::query::Query;
-
-/// Watches this node's disk and commits whenever it leads, until the node closes.
-pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
-    tokio::select! {
-        biased;
-        _ = closing.wait_for(|closing| *closing) => {}
-        () = step_down_when_unfit(&inner) => {}
-    }
-}
+use crate::rpc::query::{Query, QueryResponse};
 
 /// A leader's log at one time.
 #[derive(Clone, Copy)]
@@ -55,174 +44,139 @@ impl Progress {
     }
 }
 
-/// Finds a stall in a leader's periodic checks.
-#[derive(Default)]
-struct StallDetector {
-    recent: VecDeque<Progress>,
-    /// The number of consecutive checks that have found a late entry.
-    late_checks: usize,
-}
-
-impl StallDetector {
-    /// Records a check, and returns whether entries have been late for long enough.
-    fn is_stalled(&mut self, now: Progress) -> bool {
-        self.recent.push_back(now);
-        let earlier = if self.recent.len() > LATE_CHECKS { self.recent.pop_front() } else { None };
-        let is_late = earlier.is_some_and(|earlier| now.still_awaits(earlier));
-        self.late_checks = if is_late { self.late_checks + 1 } else { 0 };
-        LATE_CHECKS + self.late_checks >= STALLED_CHECKS
-    }
-}
-
-async fn step_down_when_unfit(inner: &Inner) {
-    let mut detector = StallDetector::default();
-    let mut earlier_attempts = 0;
-
-    while inner.wait_for_followers().await {
-        // Both ends of the interval are checked, because a process that was paused finds its writes overdue too.
-        let was_hung = is_hung(inner);
-        let earlier_log = inner.store.log_range().last;
-        wait_for_check(inner).await;
-
-        let progress = Progress::of(inner);
-        if progress.committed == progress.last_log {
-            earlier_attempts = 0;
-        }
-        let is_unfit = detector.is_stalled(progress) || was_hung && is_hung(inner);
-        if !is_unfit || !inner.leads() {
-            continue;
-        }
-
-        detector = StallDetector::default();
-        match decide(Evidence { earlier_attempts, ..gather_evidence(inner, progress, earlier_log).await }) {
-            Decision::Stay => {}
-            Decision::Transfer(successors) => {
-                CodeProbe::HungLeaderTransfers.hit();
-                tracing::warn!(region = %inner.config.region, node = inner.config.node,
-                    "this leader's disk has stopped syncing, so it is transferring its leadership");
-                // This node cannot save the vote for its successor, so it never sees the transfer end.
-                let _ = timeout(CHECK_INTERVAL, inner.transfer_leadership(successors)).await;
-                refresh_leader(inner);
-            }
-            Decision::GiveWay(plan) => {
-                tracing::warn!(region = %inner.config.region, node = inner.config.node,
-                    "this leader cannot commit, but other nodes can, so it is pausing its messages until they elect a leader");
-                give_way(inner, progress.term, &plan).await;
-                earlier_attempts += 1;
-            }
-        }
-    }
-}
-
-fn is_hung(inner: &Inner) -> bool {
-    inner.pending_writes.stalled_for() >= STALL_MAX - CHECK_INTERVAL && !planted::is(Bug::HungDiskIgnored)
-}
-
-async fn wait_for_check(inner: &Inner) {
-    inner.world.sleep_aligned(CHECK_INTERVAL).await;
-    if is_hung(inner) {
-        refresh_leader(inner);
-    }
-}
-
-/// Updates the known leader. The `monitor` task cannot, because openraft publishes no metrics while it waits for the disk.
-fn refresh_leader(inner: &Inner) {
-    let metrics = inner.metrics.borrow_watched();
-    inner.leadership.set_leader(inner.leadership.votes().leader(&metrics));
-}
-
-/// Probes this node and its followers. A follower has caught up if it has the log through `earlier_log`.
-async fn gather_evidence(inner: &Inner, progress: Progress, earlier_log: Option<LogIndex>) -> Evidence {
-    let started = Instant::now();
-    let caught_up = followers_that_keep_up(inner, earlier_log);
-    let (quorum, own_probe) = tokio::join!(inner.ask_for_quorum(), inner.probe(BTreeSet::new()));
-    let quorum = quorum.unwrap_or_default();
-
-    let has_working_disk = ProbedNode::from(own_probe).can_acknowledge;
-    let own_links = async { if has_working_disk { inner.quorum_transmit_time(quorum.clone()).await } else { None } };
-    let (transmit_times, own_transmit_time) = tokio::join!(biased; inner.ask_for_transmit_times(&quorum), own_links);
-
-    // The faults may have ended during the probes.
-    Evidence {
-        timing: inner.config.timing,
-        voters: inner.voter_sets(),
-        is_disk_hung: is_hung(inner),
-        is_stalled: Progress::of(inner).still_awaits(progress) && !planted::is(Bug::StalledLeaderStays),
-        caught_up,
-        quorum,
-        transmit_times,
-        own_transmit_time,
-        probe_time: started.elapsed(),
-        earlier_attempts: 0,
-    }
-}
-
-/// Returns the other voters that respond to heartbeats, and have synced the log through `index`.
-fn followers_that_keep_up(inner: &Inner, index: Option<LogIndex>) -> BTreeSet<NodeId> {
-    let mut followers = inner.other_voters();
-    let metrics = inner.metrics.borrow_watched();
-    let keeps_up = |node: NodeId| {
-        let synced = (*metrics.replication.as_ref()?.get(&node)?)?;
-        let silence = metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?.elapsed();
-        Some(Some(synced.index) >= index && silence < inner.config.timing.election_timeout())
-    };
-
-    followers.retain(|&node| keeps_up(node) == Some(true));
-    followers
-}
-
-/// Executes the plan. Ends it early if its quorum is gone, because perhaps only this node's log can then win.
-async fn give_way(inner: &Inner, term: u64, plan: &Plan) {
-    let silence = &inner.directory.silence;
-    let stages = async {
-        inner.abstain(term, plan.abstention);
-        let in_flight = timeout(plan.in_flight_wait, wait_for_entries_in_flight(inner, &plan.successors));
-        let _ = silence.during(term, Stage::NoEntries, in_flight).await;
-
-        let head_start = hold_back(inner, term, &plan.held_back, plan.head_start);
-        let superseded = timeout(plan.silence, wait_until_superseded(inner, plan.head_start));
-        let _ = tokio::join!(biased; head_start, silence.during(term, Stage::NoMessages, superseded));
-
-        while inner.directory.gate.is_abstaining() {
-            wait_for_check(inner).await;
-        }
-    };
-
-    tokio::select! {
-        biased;
-        () = stages => return,
-        () = inner.wait_until_quorum_is_gone(&plan.quorum) => {}
-    }
-    tracing::warn!(region = %inner.config.region, node = inner.config.node,
-        "the other nodes can no longer elect a leader by themselves, so this node has stopped giving way");
-    inner.abstain(term, Duration::ZERO);
-    hold_back(inner, term, &plan.held_back, Duration::ZERO).await;
-}
-
-async fn wait_for_entries_in_flight(inner: &Inner, successors: &BTreeSet<NodeId>) {
-    let is_receiving = |node: &NodeId| inner.directory.shared_client(*node, Purpose::Replication).has_pending_calls();
-    while inner.leads() && successors.iter().any(is_receiving) {
-        sleep(inner.config.timing.heartbeat()).await;
-    }
-}
-
-/// Waits until this node learns of another election. The successor may not reach it, so a voter's rejection counts too,
-/// but only after `election_time`, because that election may still fail.
-async fn wait_until_superseded(inner: &Inner, election_time: Duration) {
-    let elected_by = Instant::now() + election_time;
-    while inner.leads() && !(Instant::now() >= elected_by && inner.is_rejected_by_a_voter().await) {
-        wait_for_check(inner).await;
-    }
-}
-
-/// Asks the followers among `nodes` to start no election for `length`. If an unreachable one wins, it gives way in turn.
-async fn hold_back(inner: &Inner, term: u64, nodes: &BTreeSet<NodeId>, length: Duration) {
-    let query = Query::Abstain(term, length);
-    let ask = |node| inner.directory.query(node, &query, length.max(QUERY_TIMEOUT));
-    join_all((nodes & &inner.other_voters()).into_iter().map(ask)).await;
+/// Adds a check to the `recent` ones, and returns whether entries have been late throughout.
+fn detect_stall(recent: &mut VecDeque<Progress>, now: Progress) -> bool {
+    recent.push_front(now);
+    recent.truncate(STALLED_CHECKS as usize);
+    let mut checks = recent.iter().zip(recent.iter().skip(LATE_CHECKS));
+    recent.len() == STALLED_CHECKS as usize && checks.all(|(later, earlier)| later.still_awaits(*earlier))
 }
 
 impl Inner {
+    /// Watches this node's disk and commits whenever it leads.
+    pub(crate) async fn step_down_when_unfit(&self) {
+        let (mut recent, mut earlier_attempts) = (VecDeque::new(), 0);
+        while self.wait_for_followers().await {
+            // Both ends of the interval are checked, because a process that was paused finds its writes overdue too.
+            let (was_hung, before) = (self.is_disk_hung(), Progress::of(self));
+            self.wait_for_check().await;
+            let now = Progress::of(self);
+            if now.committed == now.last_log {
+                earlier_attempts = 0;
+            }
+
+            let awaited = match detect_stall(&mut recent, now) {
+                true => now,
+                false if was_hung && self.is_disk_hung() && self.leads() => before,
+                false => continue,
+            };
+            recent.clear();
+
+            match decide(self.gather_evidence(awaited, earlier_attempts).await) {
+                Decision::Stay => {}
+                Decision::Transfer(successors) => {
+                    CodeProbe::HungLeaderTransfers.hit();
+                    tracing::warn!(region = %self.config.region, node = self.config.node,
+                        "this leader's disk has stopped syncing, so it is transferring its leadership");
+                    // This node cannot save the vote for its successor, so it never sees the transfer end.
+                    let _ = timeout(CHECK_INTERVAL, self.transfer_leadership(successors)).await;
+                }
+                Decision::GiveWay(plan) => {
+                    self.give_way(now.term, &plan).await;
+                    earlier_attempts += 1;
+                }
+            }
+        }
+    }
+
+    fn is_disk_hung(&self) -> bool {
+        self.pending_writes.stalled_for() >= CHECK_INTERVAL * (STALLED_CHECKS - 1) && !planted::is(Bug::HungDiskIgnored)
+    }
+
+    async fn wait_for_check(&self) {
+        // openraft publishes no metrics while it waits for the disk, so the `monitor` task cannot update the leader.
+        if self.is_disk_hung() {
+            self.leadership.set_leader(self.leadership.votes().leader(&self.metrics.borrow_watched()));
+        }
+        self.world.sleep_aligned(CHECK_INTERVAL).await;
+    }
+
+    /// Probes this node and its followers. Commits are stalled if an entry of `awaited` still waits after that.
+    async fn gather_evidence(&self, awaited: Progress, earlier_attempts: u32) -> Evidence {
+        let started = Instant::now();
+        let (quorum, own_probe) = tokio::join!(self.ask_for_quorum(), self.probe(BTreeSet::new()));
+        let quorum = quorum.unwrap_or_default();
+
+        let query = Query::TransmitTime(quorum.clone());
+        let their_links = self.directory.query_all(quorum.clone(), &query, PEER_PROBE_TIMEOUT);
+        let usable = if ProbedNode::from(own_probe).can_acknowledge { quorum.clone() } else { BTreeSet::new() };
+        let (responses, own_transmit_time) = tokio::join!(biased; their_links, self.quorum_transmit_time(usable));
+        let transmit_times = responses.into_iter().filter_map(|(node, response)| match response {
+            QueryResponse::TransmitTime(time) => Some((node, time?)),
+            _ => None,
+        });
+
+        Evidence {
+            timing: self.config.timing,
+            voters: self.voter_sets(),
+            is_disk_hung: self.is_disk_hung(),
+            is_stalled: Progress::of(self).still_awaits(awaited) && !planted::is(Bug::StalledLeaderStays),
+            quorum,
+            transmit_times: transmit_times.collect(),
+            own_transmit_time,
+            probe_time: started.elapsed(),
+            earlier_attempts,
+        }
+    }
+
+    /// Executes the plan. Ends it early if its quorum is gone, because perhaps only this node's log can then win.
+    async fn give_way(&self, term: u64, plan: &Plan) {
+        tracing::warn!(region = %self.config.region, node = self.config.node,
+            "this leader cannot commit, but other nodes can, so it is pausing its messages until they elect a leader");
+        self.abstain(term, plan.abstention);
+        let stages = async {
+            self.fall_silent(term, plan).await;
+            while self.directory.gate.is_abstaining() {
+                self.wait_for_check().await;
+            }
+        };
+
+        tokio::select! {
+            biased;
+            () = stages => return,
+            () = self.wait_until_quorum_is_gone(&plan.quorum) => self.abstain(term, Duration::ZERO),
+        }
+        self.hold_back_others(term, plan, Duration::ZERO).await;
+    }
+
+    /// Stops the entries of `term`, and then its heartbeats, until this node learns of another election.
+    async fn fall_silent(&self, term: u64, plan: &Plan) {
+        let _no_entries = self.directory.silence.begin(term, Stage::NoEntries);
+        let is_receiving =
+            |node: &NodeId| self.directory.shared_client(*node, Purpose::Replication).has_pending_calls();
+        let deadline = Instant::now() + plan.in_flight_wait;
+        while self.leads() && plan.quorum.iter().any(is_receiving) && Instant::now() < deadline {
+            sleep(self.config.timing.heartbeat()).await;
+        }
+
+        // The successor may not reach this node, which then learns of it only from a voter's rejection. A voter also
+        // rejects it during an election that may still fail, so that counts only after the head start.
+        let _no_messages = self.directory.silence.begin(term, Stage::NoMessages);
+        let elected_by = Instant::now() + plan.head_start;
+        let superseded = async {
+            while self.leads() && !(Instant::now() >= elected_by && self.is_rejected_by_a_voter().await) {
+                self.wait_for_check().await;
+            }
+        };
+        let _ = timeout(plan.silence, join(self.hold_back_others(term, plan, plan.head_start), superseded)).await;
+    }
+
+    /// Asks the followers outside the plan's quorum to abstain. If an unreachable one wins, it gives way in turn.
+    async fn hold_back_others(&self, term: u64, plan: &Plan, length: Duration) {
+        let (others, query) = (&self.other_voters() - &plan.quorum, Query::Abstain(term, length));
+        self.directory.query_all(others, &query, length.max(QUERY_TIMEOUT)).await;
+    }
+
     /// If this node is in `term`, keeps it from starting an election for `length`. Zero ends that, in any term.
     pub(crate) fn abstain(&self, term: u64, length: Duration) {
         if length.is_zero() || self.leadership.votes().current_vote().is_some_and(|(own_term, _)| own_term == term) {
@@ -237,10 +191,10 @@ mod tests {
 
     /// Returns the first of 60 checks that finds a stall, if each check finds one more entry in the log.
     fn stalls_at(term_and_committed: impl Fn(u64) -> (u64, u64)) -> Option<u64> {
-        let mut detector = StallDetector::default();
+        let mut recent = VecDeque::new();
         (1..=60).find(|check| {
             let (term, committed) = term_and_committed(*check);
-            detector.is_stalled(Progress { term, last_log: Some(*check), committed: Some(committed) })
+            detect_stall(&mut recent, Progress { term, last_log: Some(*check), committed: Some(committed) })
         })
     }
 

@@ -1,7 +1,7 @@
 //! Decides, without I/O, whether and how a leader whose disk hangs or whose commits stall stops leading.
 //!
-//! It stays unless the others have a quorum without it. With a hung disk, it *transfers* its leadership to a follower in
-//! that quorum that has the whole log. If it cannot commit, there may be none, so it *gives way*:
+//! It stays unless the others have a quorum without it. If it commits despite a hung disk, some of them have its whole
+//! log, and it *transfers* its leadership. If it cannot commit, it *gives way*:
 //!
 //! 1. It stops sending entries. Its heartbeats continue while entries are in flight, or a follower could grant a
 //!    pre-vote, receive more entries, and then reject the vote. With slow disks, such a failed election takes too long.
@@ -29,8 +29,6 @@ pub(super) struct Evidence {
     pub(super) is_disk_hung: bool,
     /// Whether an entry from before the probes is still uncommitted.
     pub(super) is_stalled: bool,
-    /// The followers that respond to heartbeats, and have synced the log.
-    pub(super) caught_up: BTreeSet<NodeId>,
     /// Voters that can elect a leader and commit without this one, or none.
     pub(super) quorum: BTreeSet<NodeId>,
     /// The time in which each of them transmits a test batch to enough of the others, if it can.
@@ -54,12 +52,8 @@ pub(super) enum Decision {
 /// How a leader gives way. The durations are upper bounds.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// The followers with wide links, whose entries in flight the leader waits for.
-    pub(super) successors: BTreeSet<NodeId>,
-    /// The nodes that are expected to elect a leader. The plan ends once they cannot.
+    /// The nodes that are expected to elect a leader, and get the head start. The plan ends once they cannot.
     pub(super) quorum: BTreeSet<NodeId>,
-    /// The voters that start no election during the head start.
-    pub(super) held_back: BTreeSet<NodeId>,
     pub(super) in_flight_wait: Duration,
     pub(super) silence: Duration,
     pub(super) head_start: Duration,
@@ -67,25 +61,21 @@ pub(super) struct Plan {
 }
 
 pub(super) fn decide(evidence: Evidence) -> Decision {
-    let ready = &evidence.quorum & &evidence.caught_up;
-    if evidence.is_disk_hung && !ready.is_empty() {
-        return Decision::Transfer(ready);
-    }
-
     let best_time = evidence.transmit_times.values().copied().min().unwrap_or(Duration::MAX);
     let is_wide = |time: Duration| time <= best_time.saturating_mul(SPEEDUP_MIN).max(WIDE_LINK_TIME);
-    if !evidence.is_stalled || evidence.quorum.is_empty() || evidence.own_transmit_time.is_some_and(is_wide) {
+    let is_fit =
+        if evidence.is_stalled { evidence.own_transmit_time.is_some_and(is_wide) } else { !evidence.is_disk_hung };
+    if is_fit || evidence.quorum.is_empty() {
         return Decision::Stay;
     }
+    if !evidence.is_stalled {
+        return Decision::Transfer(evidence.quorum);
+    }
 
-    // Unless the successors are a quorum, only another follower's log may be new enough to win.
-    let wide = evidence.transmit_times.iter().filter(|(_, time)| is_wide(**time));
-    let successors = BTreeSet::from_iter(wide.map(|(node, _)| *node));
-    let (quorum, held_back) = if evidence.voters.is_quorum(|node| successors.contains(&node)) {
-        (successors.clone(), &evidence.voters.all() - &successors)
-    } else {
-        (evidence.quorum, BTreeSet::new())
-    };
+    // Unless the nodes with wide links are a quorum, only another one's log may be new enough to win.
+    let mut wide = evidence.quorum.clone();
+    wide.retain(|node| evidence.transmit_times.get(node).copied().is_some_and(is_wide));
+    let quorum = if evidence.voters.is_quorum(|node| wide.contains(&node)) { wide } else { evidence.quorum };
 
     // Slow disks delay an election about twice as much as the probes. The silence doubles with each attempt, because the
     // followers may have a longer election timeout.
@@ -93,9 +83,7 @@ pub(super) fn decide(evidence: Evidence) -> Decision {
     let first_silence = evidence.timing.election_timeout() * SILENT_TIMEOUTS;
     let silence = first_silence * 2_u32.saturating_pow(evidence.earlier_attempts) + disk_delay;
     Decision::GiveWay(Plan {
-        successors,
         quorum,
-        held_back,
         in_flight_wait: IN_FLIGHT_WAIT_MAX,
         silence,
         head_start: silence / 2,

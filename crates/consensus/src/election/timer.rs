@@ -9,38 +9,28 @@
 //! module reject it while a leader may hold a lease.
 
 use std::future::pending;
-use std::sync::Arc;
-use std::time::Duration;
 
 use keyrum_types::{CodeProbe, NodeId};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::election::leader_contact::Contact;
+use crate::election::timing::{TURNS, TURNS_PER_TIMEOUT};
 use crate::group::Inner;
 
-/// After a leader's connection has closed, its followers take turns to start a pre-vote, so that they rarely compete.
-/// This is the number of turns. A turn fails if the follower's log is behind, or if another follower received a later
-/// message from the leader.
-const TURNS: u32 = 10;
-/// The election timeout divided by this number is the length of one turn.
-const TURNS_PER_TIMEOUT: u32 = 50;
-
-/// Watches each leader in turn, until the node closes.
-pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
-    let mut leaders = inner.leadership.watch_leader();
-    loop {
-        let leader = *leaders.borrow_and_update();
-        tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => return,
-            _ = leaders.changed() => {}
-            () = inner.watch_leader(leader) => {}
+impl Inner {
+    /// Watches each leader in turn.
+    pub(crate) async fn watch_leaders(&self) {
+        let mut leaders = self.leadership.watch_leader();
+        loop {
+            let leader = *leaders.borrow_and_update();
+            tokio::select! {
+                biased;
+                _ = leaders.changed() => {}
+                () = self.watch_leader(leader) => {}
+            }
         }
     }
-}
 
-impl Inner {
     /// Campaigns early if the leader appears to have crashed.
     async fn watch_leader(&self, leader: Option<NodeId>) {
         let Some(leader) = leader.filter(|leader| *leader != self.config.node) else {
@@ -72,7 +62,7 @@ impl Inner {
     async fn campaign(&self, leader: NodeId, accepted: Option<Instant>) {
         let mut candidates = self.voters();
         candidates.remove(&leader);
-        let turn_length: Duration = self.config.timing.election_timeout() / TURNS_PER_TIMEOUT;
+        let turn_length = self.config.timing.election_timeout() / TURNS_PER_TIMEOUT;
         let started = Instant::now();
 
         // The remaining voters get the turns in rotation, in the order of their IDs.

@@ -27,8 +27,21 @@ pub(super) const TWO_SAVES_SYNCS: u32 = 4;
 /// Limits the pause of elections after a disk that hung has recovered.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// How often a leader that has lost its quorum checks whether it is back.
-pub(super) const SILENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// After a leader's connection has closed, its followers take turns to start a pre-vote, so that they rarely compete.
+/// This is the number of turns. A turn fails if the follower's log is behind, or if another follower received a later
+/// message from the leader.
+pub(super) const TURNS: u32 = 10;
+/// The election timeout divided by this number is the length of one turn.
+pub(super) const TURNS_PER_TIMEOUT: u32 = 50;
+
+/// How long a transfer waits for the acknowledgment of a new heartbeat. On slow links it then relies on earlier ones.
+pub(super) const HEARTBEAT_WAIT: Duration = Duration::from_millis(200);
+
+/// How long a transfer's successor may take to start its election before the next is tried. It may be shutting down too.
+pub(super) const CANDIDACY_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The size of the *test batch* that measures a link. It arrives in time at 1 Mbit/s, and not at 128 kbit/s.
+pub(super) const TEST_BATCH_BYTES: usize = 16 << 10;
 
 /// How long a proposal may take. It leaves time for the round trip, so that the client gets a response within 5 s.
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_millis(4500);
@@ -39,9 +52,8 @@ pub(crate) const WRITE_LATENCY_MAX: Duration = PROPOSE_TIMEOUT.checked_div(2).un
 /// How often a leader checks its disk and its commits. Counting checks, and not time, makes a paused process harmless.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a leader's disk may hang, or its commits stall, before it looks for a successor.
-pub(super) const STALL_MAX: Duration = Duration::from_secs(15);
-pub(super) const STALLED_CHECKS: usize = STALL_MAX.div_duration_f32(CHECK_INTERVAL) as usize;
+/// For how many checks a leader's disk may hang, or its commits stall, before it looks for a successor.
+pub(super) const STALLED_CHECKS: u32 = 15;
 
 /// The number of checks after which an uncommitted entry is *late*. With more, every request could time out unnoticed.
 pub(super) const LATE_CHECKS: usize = PROPOSE_TIMEOUT.div_duration_f32(CHECK_INTERVAL) as usize;
@@ -50,7 +62,8 @@ pub(super) const LATE_CHECKS: usize = PROPOSE_TIMEOUT.div_duration_f32(CHECK_INT
 pub(super) const IN_FLIGHT_WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// How long a leader that must give way keeps its followers from electing another, apart from the time of its probes.
-pub const UNFIT_LEADER_MAX: Duration = STALL_MAX.saturating_add(CHECK_INTERVAL).saturating_add(IN_FLIGHT_WAIT_MAX);
+pub const UNFIT_LEADER_MAX: Duration =
+    CHECK_INTERVAL.saturating_mul(STALLED_CHECKS + 1).saturating_add(IN_FLIGHT_WAIT_MAX);
 
 /// The length of its first silence, in election timeouts. It covers the messages in flight and two elections.
 pub(super) const SILENT_TIMEOUTS: u32 = 6;

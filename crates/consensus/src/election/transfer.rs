@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::time::Duration;
 
 use keyrum_types::{LogIndex, NodeId};
 use openraft::RaftMetrics;
@@ -17,15 +16,10 @@ use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::InstantOf;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::timing::{CANDIDACY_TIMEOUT, HEARTBEAT_WAIT};
 use crate::group::Inner;
 use crate::raft::types::{Metrics, TypeConfig};
 use crate::rpc::query::{Query, QueryResponse};
-
-/// How long the leader waits for the acknowledgment of a new heartbeat. On slow links it then relies on earlier ones.
-const HEARTBEAT_WAIT: Duration = Duration::from_millis(200);
-
-/// How long a follower may take to start its election before the next follower is tried. It may be shutting down too.
-const CANDIDACY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A time as openraft's metrics report it.
 type RaftInstant = InstantOf<TypeConfig>;
@@ -143,6 +137,8 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     /// Catches a transfer to a dead follower because it has the longest log, a transfer to a lagging follower although

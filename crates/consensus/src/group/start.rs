@@ -21,7 +21,6 @@ use tokio::sync::watch;
 use crate::bootstrap::progress::Bootstrap;
 use crate::election::leadership::Leadership;
 use crate::election::timing::VOTE_HOLD_MAX;
-use crate::election::{heartbeat, step_down, timer};
 use crate::group::config::{GroupConfig, StartError};
 use crate::group::node_identity::RequestIdGenerator;
 use crate::group::{Group, Inner, Raft, domain_key_check, node_identity};
@@ -346,14 +345,24 @@ impl Inner {
         tasks.spawn_background(monitor(self.clone(), closing()));
         tasks.spawn_background(digest_check::compare_forever(self.clone(), closing()));
         tasks.spawn_background(backfill::fill_forever(self.clone(), closing()));
-        tasks.spawn_background(heartbeat::watch(self.clone(), closing()));
-        tasks.spawn_background(step_down::watch(self.clone(), closing()));
-        tasks.spawn_background(timer::watch(self.clone(), closing()));
+        tasks.spawn_background(self.clone().run_elections(closing()));
         tasks.spawn_background(membership::finish_changes(self.clone(), closing()));
         tasks.spawn_background(readiness::watch(self.clone(), closing()));
 
         if plan.has_voted && !plan.is_multi_host_restore {
             self.allow_elections_later();
+        }
+    }
+
+    /// Runs this node's duties as a leader and as a follower side by side, until it closes or openraft stops.
+    async fn run_elections(self: Arc<Self>, mut closing: watch::Receiver<bool>) {
+        tokio::select! {
+            biased;
+            _ = closing.wait_for(|closing| *closing) => {}
+            () = self.send_heartbeats() => {}
+            () = self.check_quorum() => {}
+            () = self.step_down_when_unfit() => {}
+            () = self.watch_leaders() => {}
         }
     }
 

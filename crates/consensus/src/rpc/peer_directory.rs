@@ -1,11 +1,12 @@
 //! The addresses of the other nodes and the RPC clients for them, with the replication progress that those clients
 //! share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use keyrum_peers::{AdaptiveTimeout, Links, NodeName, PeerClient, Purpose, RpcKind};
 use keyrum_runtime::{World, lock};
 use keyrum_types::{LogIndex, NodeId, Region};
@@ -141,6 +142,17 @@ impl PeerDirectory {
     /// Sends a query to a node. Returns `None` after an error or a timeout, neither of which reveals anything about it.
     pub(crate) async fn query(&self, node: NodeId, query: &Query, timeout: Duration) -> Option<QueryResponse> {
         self.request_client(node).call(RpcKind::ReadIndex, query, timeout).await.ok()
+    }
+
+    /// Sends a query to several nodes at once, and returns the responses that arrive.
+    pub(crate) async fn query_all(
+        &self,
+        nodes: BTreeSet<NodeId>,
+        query: &Query,
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, QueryResponse> {
+        let ask = |node| async move { Some((node, self.query(node, query, timeout).await?)) };
+        join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
     /// Returns the shared client for one purpose. Its connection outlives calls and terms.

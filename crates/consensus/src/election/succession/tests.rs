@@ -17,12 +17,10 @@ fn stalled(times_ms: &[u64]) -> Evidence {
     }
 }
 
-/// Returns the plan if all followers are successors and have fast disks.
+/// Returns the plan if all followers have wide links and fast disks.
 fn usual_plan() -> Plan {
     Plan {
-        successors: [2, 3, 4, 5].into(),
         quorum: [2, 3, 4, 5].into(),
-        held_back: [1].into(),
         in_flight_wait: ms(6_000),
         silence: ms(4_200),
         head_start: ms(2_100),
@@ -37,8 +35,7 @@ fn a_leader_leaves_only_for_a_better_one() {
     use Decision::{GiveWay, Stay, Transfer};
 
     let narrow = || stalled(&[10, 10, 10, 10]);
-    let hung = || Evidence { is_disk_hung: true, caught_up: [2].into(), ..narrow() };
-    let three_wide = || BTreeSet::from([2, 3, 4]);
+    let hung = || Evidence { is_disk_hung: true, is_stalled: false, ..narrow() };
     for (case, evidence, expected) in [
         ("narrow links", narrow(), GiveWay(usual_plan())),
         ("no other quorum", Evidence { quorum: [].into(), ..stalled(&[]) }, Stay),
@@ -46,20 +43,15 @@ fn a_leader_leaves_only_for_a_better_one() {
         ("links nearly as wide", Evidence { own_transmit_time: Some(ms(80)), ..narrow() }, Stay),
         ("much narrower links", Evidence { own_transmit_time: Some(ms(81)), ..narrow() }, GiveWay(usual_plan())),
         ("links wide enough", Evidence { own_transmit_time: Some(ms(50)), ..stalled(&[1, 1, 1, 1]) }, Stay),
-        ("hung", hung(), Transfer([2].into())),
-        ("hung and idle", Evidence { is_stalled: false, ..hung() }, Transfer([2].into())),
+        ("hung", hung(), Transfer([2, 3, 4, 5].into())),
         ("hung without another quorum", Evidence { quorum: [].into(), ..hung() }, Stay),
-        ("hung, and all lag", Evidence { caught_up: [].into(), ..hung() }, GiveWay(usual_plan())),
+        ("hung and stalled", Evidence { is_stalled: true, ..hung() }, GiveWay(usual_plan())),
         (
             "one narrow follower",
             stalled(&[10, 10, 10, 500]),
-            GiveWay(Plan { successors: three_wide(), quorum: three_wide(), held_back: [1, 5].into(), ..usual_plan() }),
+            GiveWay(Plan { quorum: [2, 3, 4].into(), ..usual_plan() }),
         ),
-        (
-            "two narrow followers",
-            stalled(&[10, 10, 500]),
-            GiveWay(Plan { successors: [2, 3].into(), held_back: [].into(), ..usual_plan() }),
-        ),
+        ("two narrow followers", stalled(&[10, 10, 500]), GiveWay(usual_plan())),
         (
             "the slowest disks",
             Evidence { probe_time: ms(12_000), ..narrow() },
