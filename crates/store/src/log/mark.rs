@@ -139,6 +139,11 @@ impl MarkFile {
         ended.map_or(Ok(()), BackgroundSync::wait).io_context(&self.path, WRITING)
     }
 
+    /// Waits for a background sync, if one is running.
+    pub(crate) fn finish_sync(&mut self) -> Result<(), StoreError> {
+        self.running_sync.take().map_or(Ok(()), BackgroundSync::wait).io_context(&self.path, WRITING)
+    }
+
     pub(crate) fn is_syncing(&self) -> bool {
         self.running_sync.is_some()
     }

@@ -10,6 +10,7 @@
 //! obsolete.
 
 use std::collections::VecDeque;
+use std::mem::take;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -105,6 +106,9 @@ pub(crate) struct Writer {
     is_mark_behind: bool,
     /// The time by which the mark must cover those records.
     mark_due: Option<Instant>,
+    /// Whether the current group of requests has a probe of the log, or of the mark.
+    must_probe_log: bool,
+    must_probe_mark: bool,
     /// The pending rows, which have been appended but not yet written.
     pending_rows: Vec<LogRow>,
     pending_bytes: usize,
@@ -136,6 +140,8 @@ impl Writer {
             is_metadata_dirty: false,
             is_mark_behind: false,
             mark_due: None,
+            must_probe_log: false,
+            must_probe_mark: false,
             pending_rows: Vec::new(),
             pending_bytes: 0,
             pending_last_id: Vec::new(),
@@ -236,7 +242,7 @@ impl Writer {
             }
         }
         CodeProbe::AppendsShareSync.hit_if(|| self.waiting.len() > 1);
-        match self.shared.check().and_then(|()| self.commit()) {
+        match self.shared.check().and_then(|()| self.commit_and_probe()) {
             Ok(()) => {
                 assert!(
                     self.pending_rows.is_empty() && !self.is_metadata_dirty,
@@ -247,7 +253,7 @@ impl Writer {
             }
             Err(error) => self.fail(error),
         }
-        std::mem::take(&mut self.completions)
+        take(&mut self.completions)
     }
 
     /// Poisons the store, and fails all waiting requests.
@@ -276,14 +282,14 @@ impl Writer {
                 }
                 return Ok(());
             }
-            Request::ProbeLog if self.pending_rows.is_empty() => return self.log.probe(),
-            // The commit of the pending rows is evidence enough.
-            Request::ProbeLog => return Ok(()),
-            // The mark may cover only synced records.
-            Request::ProbeMark if self.log.switches.is_off(Mechanism::LogSync) => return Ok(()),
+            Request::ProbeLog => {
+                self.must_probe_log = true;
+                return Ok(());
+            }
             Request::ProbeMark => {
-                self.is_mark_behind = false;
-                return self.log.update_mark();
+                // The mark may cover only synced records.
+                self.must_probe_mark = !self.log.switches.is_off(Mechanism::LogSync);
+                return Ok(());
             }
             Request::Wake => return Ok(()),
             Request::Vote(vote) => {
@@ -346,6 +352,38 @@ impl Writer {
 
         self.is_metadata_dirty = true;
         Ok(())
+    }
+
+    /// Commits a group, and executes its probes within the time of that one sync. A request can afford to wait for two
+    /// syncs, the running one and its own, so a probe must not add a third.
+    fn commit_and_probe(&mut self) -> Result<(), StoreError> {
+        let (probes_log, probes_mark) = (take(&mut self.must_probe_log), take(&mut self.must_probe_mark));
+        // A write that happens anyway is evidence enough. A change to the metadata writes both files.
+        if self.is_metadata_dirty {
+            return self.commit();
+        }
+        let has_rows = !self.pending_rows.is_empty();
+
+        if probes_mark
+            && let Some(mark) = &mut self.log.mark
+            && !mark.is_syncing()
+        {
+            self.is_mark_behind = false;
+            if !has_rows && !probes_log {
+                return self.log.update_mark();
+            }
+            mark.start_write(&*self.dir, self.log.journal.next)?;
+        }
+
+        if probes_log && !has_rows {
+            self.log.probe()?;
+        }
+        self.commit()?;
+
+        match &mut self.log.mark {
+            Some(mark) if probes_mark => mark.finish_sync(),
+            _ => Ok(()),
+        }
     }
 
     /// Makes all requests so far durable.
