@@ -40,6 +40,7 @@ pub use multi_region::wire_types::{
     Delivery, DeliveryProgress, IdentityProgress, KeyLookup, Receipt, Receiver, Undelivered,
 };
 pub use propose::{ProposalResult, ProposeError};
+pub use reads::decline::decline_if_behind;
 pub use reads::{ReadError, ReadMode};
 pub use recovery::backup_image::{StateImage, StateSummary};
 pub use recovery::data_loss::{clear_unreliable_marker, has_unreliable_marker, mark_admitted};

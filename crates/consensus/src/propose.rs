@@ -32,6 +32,7 @@ use crate::election::leader_change::until_new_leader;
 use crate::election::timing::PROPOSE_TIMEOUT;
 use crate::group::{Group, Inner};
 use crate::raft::types::{ApplyResult, EncodedProposal};
+use crate::reads::decline;
 use crate::state_machine::denials::APPLY_WAIT;
 use crate::state_machine::digest_check::DigestResponse;
 
@@ -112,6 +113,7 @@ impl Group {
         command: Command,
     ) -> Result<ProposalResult, ProposeError> {
         let deadline = deadline_within(PROPOSE_TIMEOUT);
+        decline::record_proposal();
         let _pending = self.inner.proposer.begin();
         let span = Span::begin("propose");
         let mut proposal = Proposal { request: self.inner.next_request(), caller, now, command };

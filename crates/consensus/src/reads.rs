@@ -21,6 +21,7 @@
 //! the first entry of its term. Otherwise it is handled as a linearizable read. The period is 6/7 of the election
 //! timeout, and at most 600 ms. Followers withhold their votes for longer than that: see `election::gate`.
 
+pub(crate) mod decline;
 mod eventual;
 mod leadership_check;
 pub(crate) mod recent_views;
@@ -48,6 +49,7 @@ use crate::election::silence::Stage;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
 use crate::rpc::query::{Query, QueryResponse};
+use decline::unless_declined;
 use rounds::ReadRounds;
 
 /// How long a read may take. It leaves time for the round trip, so that the client gets a response within 5 s.
@@ -162,9 +164,11 @@ impl Group {
             }
             // The index of a leader that is replaced before it commits its first entry may never be reached.
             let mut leaders = inner.leadership.watch_leader();
-            match until_new_leader(&mut leaders, inner.state_at(index, deadline)).await {
+            let catch_up = pin!(inner.state_at(index, deadline));
+            let catch_up = async { if inner.leads() { catch_up.await } else { unless_declined(catch_up).await } };
+            match until_new_leader(&mut leaders, catch_up).await {
                 Some(Some(state)) => return Ok(state),
-                // The deadline passed or the node stopped.
+                // The deadline passed, the node stopped, or it declines the request.
                 Some(None) => break,
                 // A new leader was elected, so get a new read index.
                 None => CodeProbe::ReadOutlivesLeader.hit(),

@@ -15,7 +15,8 @@ mod tagging;
 
 use std::sync::Arc;
 
-use keyrum_consensus::ReadMode;
+use hyper::header::HeaderValue;
+use keyrum_consensus::{ReadMode, decline_if_behind};
 use keyrum_server::client_context::ClientCondition;
 use keyrum_server::http::{IncomingRequest, error_response, json_response};
 use keyrum_server::metrics::{self, NodeMetricsSource, RequestMetrics};
@@ -34,6 +35,7 @@ use crate::front_end::FrontEnd;
 use crate::hooks::{HookResponse, Hooks, RegionGate};
 use crate::local_kms::RequestScope;
 use crate::local_regions::{ChosenNode, LocalRegions};
+use crate::request_headers::DECLINE_HEADER;
 use crate::tag_writes::Step;
 use crate::{health, unverified_caller};
 
@@ -117,6 +119,27 @@ impl Endpoint {
 }
 
 impl LocalNodes {
+    /// Executes a request of any API.
+    async fn respond(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
+        if let Some(step) = Step::of(request) {
+            return Box::pin(self.respond_to_tagging_step(step, request, monitors)).await;
+        }
+        if request.http.parts.headers.contains_key(RESOLVE_NAMES_HEADER) {
+            return Box::pin(self.respond_with_names(request)).await;
+        }
+        match (request.service, request.action) {
+            (_, Some(ApiAction::Kms(operation))) => {
+                self.respond_to_kms(OperationModel::of(operation), request, monitors).await
+            }
+            (_, Some(ApiAction::Tagging(operation))) => {
+                Box::pin(self.respond_to_tagging(operation, request, monitors)).await
+            }
+            (ApiService::Kms | ApiService::Tagging, _) => request.error_response(&ApiError::unknown_operation()),
+            (ApiService::Sts, _) => Box::pin(self.respond_to_sts(request, &monitors.metrics)).await,
+            (ApiService::Iam, _) => Box::pin(self.respond_to_iam(request, &monitors.metrics)).await,
+        }
+    }
+
     /// Responds to a proxy in another process, which needs the names of the key and caller to match its API faults.
     async fn respond_with_names(&self, request: &ApiRequest<'_>) -> HttpResponse {
         // The proxy passes a client's own request for names on, so declared credentials must not get the caller.
@@ -181,23 +204,15 @@ impl LocalNodes {
 
 impl Executor for LocalNodes {
     async fn execute(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
-        if let Some(step) = Step::of(request) {
-            return Box::pin(self.respond_to_tagging_step(step, request, monitors)).await;
+        if !request.http.parts.headers.contains_key(DECLINE_HEADER) {
+            return self.respond(request, monitors).await;
         }
-        if request.http.parts.headers.contains_key(RESOLVE_NAMES_HEADER) {
-            return Box::pin(self.respond_with_names(request)).await;
+
+        let (mut response, is_declined) = decline_if_behind(Box::pin(self.respond(request, monitors))).await;
+        if is_declined && response.status().is_server_error() {
+            response.headers_mut().insert(DECLINE_HEADER, HeaderValue::from_static("1"));
         }
-        match (request.service, request.action) {
-            (_, Some(ApiAction::Kms(operation))) => {
-                self.respond_to_kms(OperationModel::of(operation), request, monitors).await
-            }
-            (_, Some(ApiAction::Tagging(operation))) => {
-                Box::pin(self.respond_to_tagging(operation, request, monitors)).await
-            }
-            (ApiService::Kms | ApiService::Tagging, _) => request.error_response(&ApiError::unknown_operation()),
-            (ApiService::Sts, _) => Box::pin(self.respond_to_sts(request, &monitors.metrics)).await,
-            (ApiService::Iam, _) => Box::pin(self.respond_to_iam(request, &monitors.metrics)).await,
-        }
+        response
     }
 
     async fn region(&self, request: &ApiRequest<'_>) -> Option<Region> {

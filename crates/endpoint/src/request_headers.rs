@@ -20,6 +20,9 @@ pub const CONSISTENCY_IS_DEFAULT_HEADER: HeaderName = HeaderName::from_static("x
 /// The request header that gives the time for which the sender still waits for a response, in milliseconds.
 pub(crate) const TIME_LEFT_HEADER: HeaderName = HeaderName::from_static("x-keyrum-time-left-ms");
 
+/// In a write, allows a follower that is behind to decline it. In the response, reports that it has, and changed nothing.
+pub(crate) const DECLINE_HEADER: HeaderName = HeaderName::from_static("x-keyrum-decline");
+
 /// The W3C Trace Context header, which names the caller's parent span.
 pub(crate) const TRACEPARENT: &str = "traceparent";
 

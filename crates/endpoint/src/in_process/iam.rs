@@ -13,11 +13,14 @@ use keyrum_server::{ApiError, ApiRequest, iam};
 use keyrum_service::{AuditTrace, RequestContext};
 use keyrum_state::Caller;
 use keyrum_types::AccountId;
+use tokio::time::Instant;
 
 use super::LocalNodes;
+use super::kms::by_deadline;
 use crate::failover::Attempt;
 use crate::forward::IamCopy;
 use crate::local_regions::ChosenNode;
+use crate::request_headers::time_left;
 use crate::{console, unverified_caller};
 
 impl LocalNodes {
@@ -46,9 +49,11 @@ impl LocalNodes {
         timer.set_operation(parsed.name());
         let chosen = self.first_region_node().await?;
         timer.set_region(&chosen.region);
+
+        let client_deadline = time_left(&request.http.parts.headers)?.map(|left| Instant::now() + left);
         let mut attempt = Attempt::first(chosen, !parsed.is_write(), None);
         loop {
-            let work = self.execute_iam_on_node(&attempt.chosen, &parsed, request);
+            let work = by_deadline(client_deadline, self.execute_iam_on_node(&attempt.chosen, &parsed, request));
             match attempt.run(&self.regions, work).await {
                 ControlFlow::Break(result) => {
                     return Ok(iam::http_response(parsed.name(), result?, request.http.id));

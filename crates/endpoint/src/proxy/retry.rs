@@ -1,8 +1,8 @@
 //! The rules for sending a request to more than one node.
 //!
-//! - **A write is sent only once.** It fails over to another node only if no part of it was sent. If no response
-//!   arrives, the client gets an error that says the outcome is unknown. Writes avoid a node that is slow to respond to
-//!   a poll, or that reports another leader than the majority.
+//! - **A write is executed only once.** It fails over to another node only if no part of it was sent, or if a follower
+//!   that is behind has declined it. If no response arrives, the client gets an error that says the outcome is unknown.
+//!   Writes avoid a node that is slow to respond to a poll, or that reports another leader than the majority.
 //! - **A read is hedged.** It also goes to another node if that node reports a different leader, or if the first node
 //!   has not responded within 1.5 seconds. The first response that is not a server error wins.
 //! - **All attempts share a deadline** of 4.9 seconds. The proxy passes the remaining time in the
@@ -32,6 +32,7 @@ use super::leader::PreferredLeader;
 use super::node::{Node, OutgoingRequest, SendError};
 use super::polling::NodeState;
 use super::timeouts::ProxyTimeouts;
+use crate::request_headers::DECLINE_HEADER;
 
 /// What all attempts to send one request have in common.
 pub(super) struct Attempts<'a> {
@@ -51,10 +52,18 @@ impl Attempts<'_> {
         self.timeouts.time_left_for_node(self.deadline).is_some()
     }
 
-    /// Sends a write to the first of the `candidates` that it can be sent to. It is never sent to a second node.
+    /// Sends a write to the first of the `candidates` that accepts it. No second node executes it.
     pub(super) async fn send_write(&self, candidates: Vec<&Node>) -> Result<Response<Full<Bytes>>, ApiError> {
-        for node in candidates.iter().take_while(|_| self.has_time_left()) {
-            let mut response = pin!(self.send_write_to(node));
+        let mut untried = candidates.clone();
+        while !untried.is_empty() && self.has_time_left() {
+            let node = untried.remove(0);
+            let leader = node.leader().and_then(|leader| {
+                untried.iter().position(|other| other.id() == Some(leader) && other.state() == NodeState::Ready)
+            });
+            let mut outgoing = self.outgoing.clone();
+            outgoing.may_decline = leader.is_some();
+
+            let mut response = pin!(self.send_write_to(node, &outgoing));
             let response = loop {
                 match timeout(self.timeouts.poll_interval, &mut response).await {
                     Ok(response) => break response,
@@ -63,7 +72,11 @@ impl Attempts<'_> {
                 }
             };
             match response {
-                Ok(node_response) => return Ok(node_response),
+                Ok(response) => match leader {
+                    // Another follower may be behind too.
+                    Some(leader) if response.headers().contains_key(DECLINE_HEADER) => untried.swap(0, leader),
+                    _ => return Ok(response),
+                },
                 Err(SendError::NoDescriptor) => return Err(overloaded()),
                 Err(SendError::NotSent) => node.mark_down(),
                 Err(SendError::NoResponse) => {
@@ -76,7 +89,11 @@ impl Attempts<'_> {
     }
 
     /// Sends a write to one node. If that is the preferred leader, stops waiting once it is deposed.
-    async fn send_write_to(&self, node: &Node) -> Result<Response<Full<Bytes>>, SendError> {
+    async fn send_write_to(
+        &self,
+        node: &Node,
+        outgoing: &OutgoingRequest<'_>,
+    ) -> Result<Response<Full<Bytes>>, SendError> {
         let deposed = async {
             match &self.leader {
                 Some(leader) if leader.is(node) => leader.wait_until_deposed().await,
@@ -86,7 +103,7 @@ impl Attempts<'_> {
         let halve_time_left = false;
         tokio::select! {
             biased;
-            response = node.send(self.outgoing, self.timeouts, self.deadline, halve_time_left) => response,
+            response = node.send(outgoing, self.timeouts, self.deadline, halve_time_left) => response,
             () = deposed => Err(SendError::NoResponse),
         }
     }

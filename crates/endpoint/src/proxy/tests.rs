@@ -18,6 +18,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
 use crate::hooks::hook_response;
+use crate::request_headers::DECLINE_HEADER;
 use crate::route::Route;
 
 const PROXY_ADDR: &str = "127.0.0.1:4599";
@@ -31,6 +32,8 @@ enum Behavior {
     NotReady,
     /// Responds with status 500.
     Fails,
+    /// Declines a request if it may, and otherwise fails it.
+    IsBehind,
     /// Responds to operations after 20 s, and to health checks immediately.
     GeneratesKeyPair,
     /// Fails operations when their time is up, and still reports that it is ready.
@@ -103,7 +106,13 @@ impl Handler for FakeNode {
                     tokio::time::sleep(Duration::from_millis(self.time_left_ms.load(Ordering::Relaxed))).await;
                     500
                 }
-                Behavior::Partitioned => 200,
+                Behavior::IsBehind if request.parts.headers.contains_key(DECLINE_HEADER) => {
+                    let mut response = hook_response(HookResponse { status: 500, json: "{}".to_owned() });
+                    response.headers_mut().insert(DECLINE_HEADER, HeaderValue::from_static("1"));
+                    return response;
+                }
+                Behavior::IsBehind if is_kms_operation => 500,
+                Behavior::Partitioned | Behavior::IsBehind => 200,
                 Behavior::Fails => 500,
                 Behavior::Hangs => std::future::pending().await,
                 // A panic is the simplest way for a handler to close its connection.

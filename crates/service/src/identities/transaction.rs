@@ -17,7 +17,7 @@ use keyrum_state::{
 };
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{Region, UnixMillis};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{IdentityError, IdentityReads, NewAccessKey};
 use crate::identities::IdentityManager;
@@ -227,8 +227,8 @@ impl IdentityManager {
                     retry.end_turn();
                     // The session key may be new too. Without one, this request has just created the first.
                     changed.push(IdentityName::SessionKey(state.newest_session_key().map_or(1, |key| key.version)));
-                    // The write is committed, so it succeeds even if another Region is unreachable.
-                    let _ = self.wait_for_identity_replication(&changed, deadline).await;
+                    // The write is committed, so it succeeds even if another Region is unreachable or this node lags.
+                    let _ = timeout_at(deadline, self.wait_for_identity_replication(&changed, deadline)).await;
                     return Ok(result);
                 }
                 // Conflicting requests take turns, so that they do not keep conflicting with each other.

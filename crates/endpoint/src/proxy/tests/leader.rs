@@ -54,6 +54,20 @@ impl Fixture {
     }
 }
 
+/// Catches a declined write that fails or goes to another follower, and a write that is repeated after any other error.
+#[tokio::test(start_paused = true)]
+async fn only_a_declined_write_is_sent_again() {
+    let (mut fixture, preference) = preferring(|proxy| proxy).await;
+    preference.set_faulted_regions(BTreeSet::from(["us-east-1".parse().unwrap()]));
+    fixture.nodes[0].set_behavior(Behavior::IsBehind);
+    fixture.nodes[2].set_behavior(Behavior::IsBehind);
+    assert_eq!(fixture.distribution("CreateKey", None).await, [1, 3, 1]);
+
+    fixture.nodes.iter().for_each(|node| node.set_behavior(Behavior::Fails));
+    assert_eq!(fixture.client.send(request("CreateKey", Some("test/us-east-1"), "{}")).await.status, 500);
+    assert_eq!(fixture.take_request_counts().iter().sum::<u64>(), 1);
+}
+
 /// Catches a request that needs the leader and goes to a follower, and a read or write that always meets the same node's
 /// stale state, whether the header or the default selects its mode.
 #[tokio::test(start_paused = true)]
