@@ -1,6 +1,7 @@
 //! Tests that a group with a quorum keeps committing while its links or disks are slow.
 
 use futures_util::future::join_all;
+use keyrum_consensus::decline_if_behind;
 
 use super::*;
 
@@ -50,6 +51,21 @@ async fn a_write_waits_for_at_most_two_syncs() {
     cluster.inject(leading.node(), Fault::SlowDisk { by_ms: 2100 });
 
     assert_eq!(failed_writes(&leading, 40, Duration::from_millis(330), 1).await, 0);
+}
+
+/// Catches a write that waits for a third sync, because a probe's sync runs before its own instead of beside it.
+#[tokio::test(start_paused = true)]
+async fn a_probe_delays_no_write() {
+    let cluster = Cluster::with_nodes(1);
+    let (leading, _) = start(&cluster).await;
+    cluster.inject(leading.node(), Fault::SlowDisk { by_ms: 2100 });
+
+    let probe = async |second| {
+        sleep(Duration::from_secs(second)).await;
+        leading.probe().await
+    };
+    let writes = failed_writes(&leading, 120, Duration::from_millis(330), 1);
+    assert_eq!(tokio::join!(writes, join_all([0, 13, 27].map(&probe))).0, 0);
 }
 
 /// Catches a write that waits for further syncs, because it starts a segment of the log.
@@ -120,10 +136,24 @@ async fn a_follower_that_cannot_keep_up_gets_a_snapshot() {
     let (leading, followers) = start(&cluster).await;
     cluster.inject(followers[0].node(), bandwidth("1Mbit"));
 
-    let longest = longest_log(&leading, 500, entry_bytes).await;
-    assert!(longest < 3 * entries_max, "{longest} entries");
+    // The follower gets 10 s to pass a purge, in which clients write 1,000 entries.
+    let longest = longest_log(&leading, 1300, entry_bytes).await;
+    assert!(longest < 3 * entries_max + 1000, "{longest} entries");
     assert!(followers[0].snapshots_begun() > 0);
     eventually("the follower catches up", async || followers[0].status().applied == leading.status().applied).await;
+}
+
+/// Catches a leader that waits for a follower to pass a purge, although its log has reached 16 times its limit.
+#[tokio::test(start_paused = true)]
+async fn a_log_that_could_fill_the_disk_is_purged_at_once() {
+    let (entry_bytes, entries_max) = (4000, 8);
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.store.log_bytes_max = entries_max * entry_bytes as u64;
+    let (leading, followers) = start(&cluster).await;
+    cluster.inject(followers[0].node(), Fault::SlowDisk { by_ms: 300_000 });
+
+    let longest = longest_log(&leading, 300, entry_bytes).await;
+    assert!(longest < 20 * entries_max, "{longest} entries");
 }
 
 /// Catches a follower that needs one snapshot after the other, because the leader compacts its log while it connects, or
@@ -186,7 +216,7 @@ async fn a_distant_follower_that_keeps_up_gets_no_snapshot() {
     assert!(log_length(&leading) < 60, "{} entries", log_length(&leading));
 
     cluster.inject(distant.node(), Fault::SlowDisk { by_ms: 300_000 });
-    assert_eq!(failed_writes(&leading, 50, interval, 1).await, 0);
+    assert_eq!(failed_writes(&leading, 250, interval, 1).await, 0);
     assert!(leading.status().purged > distant.status().applied);
 }
 
@@ -209,10 +239,10 @@ async fn a_follower_that_full_batches_cannot_help_gets_a_snapshot() {
     let mut cluster = Cluster::with_nodes(3);
     cluster.store.log_bytes_max = 131_072;
     let (leading, followers) = start(&cluster).await;
-    cluster.inject(followers[0].node(), Fault::SlowDisk { by_ms: 1000 });
+    cluster.inject(followers[0].node(), Fault::SlowDisk { by_ms: 3000 });
 
-    // A batch has at most 300 entries, which is what clients write in 600 ms.
-    assert_eq!(failed_writes(&leading, 6000, Duration::from_millis(2), 1).await, 0);
+    // A batch has at most 300 entries, which is what clients write in 1.2 s.
+    assert_eq!(failed_writes(&leading, 9000, Duration::from_millis(4), 1).await, 0);
     assert!(followers[0].snapshots_begun() > 0);
 }
 
@@ -383,8 +413,26 @@ async fn a_leader_that_gave_way_returns_if_its_successor_fails() {
     cluster.hosts[&followers[0].node()].disk_latency.healthy_sync_ms.store(0, Ordering::Relaxed);
 
     let reelection = wait_until(|| old_leader.is_leader() && old_leader.term() > term);
-    timeout(Duration::from_secs(30), reelection).await.expect("the manual allows 30 s");
+    timeout(Duration::from_secs(8), reelection).await.expect("a connected quorum has a leader within 8 s");
     write(&old_leader, 1).await.unwrap();
+}
+
+/// Catches a leader that appends writes which it does not send, or that stops serving reads before its heartbeats end.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_gives_way_serves_reads_but_no_writes() {
+    let cluster = Cluster::with_nodes(3);
+    let (leading, followers) = start(&cluster).await;
+    cluster.inject(leading.node(), bandwidth("500kbit"));
+    followers.iter().for_each(|group| cluster.inject(group.node(), Fault::SlowDisk { by_ms: 1100 }));
+    tokio::select! {
+        biased;
+        _ = failed_writes(&leading, 225, Duration::from_millis(200), 4000) => panic!("the leader stays"),
+        () = wait_until(|| leading.is_giving_way()) => {}
+    }
+
+    leading.read(ReadMode::Linearizable).await.unwrap();
+    let deadline = Instant::now() + Duration::from_millis(100);
+    assert_eq!(with_request_deadline(deadline, write(&leading, 1)).await, Err(ProposeError::NoQuorum));
 }
 
 /// Catches a follower with narrow links that succeeds a leader with narrow links, and so stalls the group again.
@@ -458,6 +506,28 @@ async fn slow_disks_do_not_shrink_batches() {
             failed = write_twice => assert_eq!(failed, 0, "syncs of up to {long_ms} ms"),
         }
     }
+}
+
+/// Catches a request that waits for a hung follower although another node could serve it, and one that is declined by a
+/// healthy follower, or after it has proposed a command.
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_is_behind_declines_only_before_a_proposal() {
+    let cluster = Cluster::with_nodes(3);
+    let (leading, followers) = start(&cluster).await;
+    let (hung, healthy) = (&followers[0], &followers[1]);
+    cluster.inject(hung.node(), Fault::SlowDisk { by_ms: 300_000 });
+    assert_eq!(failed_writes(&leading, 2, Duration::from_millis(100), 1).await, 0);
+
+    let read = async |group: &Group| group.read(ReadMode::Linearizable).await.is_ok();
+    let began = Instant::now();
+    assert_eq!(decline_if_behind(read(healthy)).await, (true, false));
+    assert_eq!(decline_if_behind(read(hung)).await, (false, true));
+    assert!(began.elapsed() < Duration::from_secs(1));
+
+    let write_and_read = async { (write(hung, 2).await, read(hung).await) };
+    assert_eq!(decline_if_behind(write_and_read).await, ((Ok(()), false), false));
+    let read_and_write = async { (read(hung).await, write(hung, 3).await) };
+    assert_eq!(decline_if_behind(read_and_write).await, ((false, Ok(())), false));
 }
 
 /// Catches a probe that passes while writes time out, because it judges a link and a disk only separately.

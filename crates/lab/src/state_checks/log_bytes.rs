@@ -32,6 +32,8 @@ pub struct LogFiles {
 #[derive(Debug, Default)]
 struct Excess {
     has_sent_snapshot: bool,
+    /// Its size at the previous check.
+    log_bytes: u64,
     /// When it must be back within the bound that applies to it, if it exceeds that too.
     deadline_ms: Option<u64>,
 }
@@ -61,6 +63,12 @@ impl LogBytesCheck {
             let mut excess = earlier.remove(&node).unwrap_or_default();
             if files.log_bytes <= bound_for(1) && !files.must_send_snapshot {
                 continue;
+            }
+
+            // A follower that passes each purge in time may keep a larger backlog.
+            let has_shrunk = files.log_bytes < std::mem::replace(&mut excess.log_bytes, files.log_bytes);
+            if has_shrunk && files.log_bytes <= bound_for(TRANSFER_FACTOR) {
+                excess.deadline_ms = None;
             }
 
             excess.has_sent_snapshot |= files.must_send_snapshot;
@@ -98,6 +106,8 @@ mod tests {
         assert_eq!(fails_at(|_| files(220, false)), None);
         assert_eq!(fails_at(|_| files(221, false)), Some(34));
         assert_eq!(fails_at(|second| files(second % 30 * 100, false)), None);
+        assert_eq!(fails_at(|second| files(1_000 + second % 10, false)), None);
+        assert_eq!(fails_at(|second| files(3_321 + second % 10, false)), Some(34));
 
         assert_eq!(fails_at(|second| files(3_320, second == 5)), None);
         assert_eq!(fails_at(|_| files(3_321, true)), Some(34));

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_consensus::{Ballot, Timing};
+use keyrum_consensus::{Ballot, PROPOSE_TIMEOUT, Timing, UNFIT_LEADER_MAX};
 use keyrum_types::NodeId;
 
 use super::Finding;
@@ -20,11 +20,11 @@ use crate::formatting::{list, millis};
 
 const CHECK: &str = "served";
 
-/// How long a request may wait for links and disks. A node gives up after 5 s.
-const WAITS_MS_MAX: u64 = 4_000;
+/// How long a request may wait for links and disks. The rest of its time is a margin for its other steps.
+const WAITS_MS_MAX: u64 = PROPOSE_TIMEOUT.as_millis() as u64 - 500;
 
-/// The window of a core without delays. A leader that cannot commit gives way after about 20 s.
-const WINDOW_MS: u64 = 30_000;
+/// The window of a core without delays. A leader that cannot commit gives way, and the core then elects another.
+const WINDOW_MS: u64 = UNFIT_LEADER_MAX.as_millis() as u64 + served::limit_ms(0);
 
 /// How many round trips and syncs are added to the window.
 const WINDOW_WAITS: u64 = 20;

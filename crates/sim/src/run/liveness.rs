@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_consensus::Role;
+use keyrum_consensus::{Role, UNFIT_LEADER_MAX};
 use keyrum_lab::formatting::millis;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::log_size::{FollowerState, LogStatus};
@@ -19,7 +19,7 @@ use super::situation::Situation;
 use crate::network::tcp::LATENCY_MS_MAX;
 
 /// How long a leader's disk may hang before the `served` check requires another leader.
-const HUNG_LEADER_MS_MAX: u64 = 15_000;
+const HUNG_LEADER_MS_MAX: u64 = UNFIT_LEADER_MAX.as_millis() as u64;
 
 impl Run {
     /// Runs two checks: `log-size`, that every node keeps compacting its log, and `served`, that a connected quorum

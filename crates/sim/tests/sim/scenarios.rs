@@ -66,6 +66,26 @@ fn extended_failover() {
     pass_all("failover");
 }
 
+/// Catches a limit of `served` that is shorter than the time in which a leader gives way.
+#[test]
+fn a_hung_leader_with_narrow_links_is_replaced_in_time() {
+    pass(&directory().join("giving-way/hung-leader-with-narrow-links.toml"));
+}
+
+/// Catches a silence, an abstention or a head start that outlasts the quorum for which a leader gives way.
+#[test]
+fn extended_a_follower_is_lost_at_each_stage_of_giving_way() {
+    for name in ["three-nodes", "five-nodes"] {
+        let text = std::fs::read_to_string(directory().join(format!("giving-way/{name}.toml"))).unwrap();
+        for (seconds, loss) in (17..=28).flat_map(|seconds| [(seconds, "kill"), (seconds, "pause")]) {
+            println!("{name}: {loss} after {seconds} s");
+            let text = text.replace("$after", &format!("{seconds}s")).replace("$loss", loss);
+            let seed = 1;
+            SimOptions::scenario(seed, &text).pass();
+        }
+    }
+}
+
 /// Catches violations of the behavior that each file's title states, for the replication, rotation and deletion of
 /// multi-Region keys.
 #[test]
