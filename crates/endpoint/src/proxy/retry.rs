@@ -57,11 +57,9 @@ impl Attempts<'_> {
         let mut untried = candidates.clone();
         while !untried.is_empty() && self.has_time_left() {
             let node = untried.remove(0);
-            let leader = node.leader().and_then(|leader| {
-                untried.iter().position(|other| other.id() == Some(leader) && other.state() == NodeState::Ready)
-            });
+            let is_leader = node.leader().is_some() && node.leader() == node.id();
             let mut outgoing = self.outgoing.clone();
-            outgoing.may_decline = leader.is_some();
+            outgoing.may_decline = !is_leader && untried.iter().any(|other| other.state() == NodeState::Ready);
 
             let mut response = pin!(self.send_write_to(node, &outgoing));
             let response = loop {
@@ -72,11 +70,11 @@ impl Attempts<'_> {
                 }
             };
             match response {
-                Ok(response) => match leader {
-                    // Another follower may be behind too.
-                    Some(leader) if response.headers().contains_key(DECLINE_HEADER) => untried.swap(0, leader),
-                    _ => return Ok(response),
-                },
+                // Another follower may be behind too, so the leader comes next.
+                Ok(response) if outgoing.may_decline && response.headers().contains_key(DECLINE_HEADER) => {
+                    untried.sort_by_key(|other| (other.state(), other.id() != node.leader()));
+                }
+                Ok(response) => return Ok(response),
                 Err(SendError::NoDescriptor) => return Err(overloaded()),
                 Err(SendError::NotSent) => node.mark_down(),
                 Err(SendError::NoResponse) => {
