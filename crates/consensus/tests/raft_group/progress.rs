@@ -446,9 +446,10 @@ async fn a_follower_with_wide_links_succeeds_a_leader_that_gives_way() {
         cluster.inject(narrow_follower.node(), bandwidth("48kbit"));
         followers.iter().for_each(|group| cluster.inject(group.node(), Fault::SlowDisk { by_ms: 1050 }));
 
-        // The manual allows 15 s to notice the stall, and 15 s for the change.
+        // The manual allows 15 s to notice the stall, which begins when a write has taken 4 s, and 15 s for the change.
+        // The last write ends within those 34 s.
         let interval = Duration::from_millis(250);
-        assert!(failed_writes(&old_leader, 104, interval, 4000).await > 0);
+        assert!(failed_writes(&old_leader, 119, interval, 4000).await > 0);
         assert!(followers.iter().any(Group::is_leader), "node {} is narrow", narrow_follower.node());
     }
 }
