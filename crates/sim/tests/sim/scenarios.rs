@@ -77,9 +77,9 @@ fn a_hung_leader_with_narrow_links_is_replaced_in_time() {
 fn extended_a_follower_is_lost_at_each_stage_of_giving_way() {
     for name in ["three-nodes", "five-nodes"] {
         let text = std::fs::read_to_string(directory().join(format!("giving-way/{name}.toml"))).unwrap();
-        for (seconds, loss) in (17..=28).flat_map(|seconds| [(seconds, "kill"), (seconds, "stall")]) {
+        for (seconds, loss) in (17..=31).flat_map(|seconds| [(seconds, "kill"), (seconds, "stall")]) {
             println!("{name}: {loss} after {seconds} s");
-            let text = text.replace("$after", &format!("{seconds}s")).replace("$loss", loss);
+            let text = text.replace(r#""22s""#, &format!(r#""{seconds}s""#)).replace(r#""kill""#, &format!("{loss:?}"));
             let seed = 1;
             SimOptions::scenario(seed, &text).pass();
         }
