@@ -43,26 +43,35 @@ const callFacts = (call) => facts([
 /**
  * Returns the explanation of a denied call.
  * @param {any} call
+ * @param {string[]} rerunLines What its reruns have shown. They omit the advice that would undo a write.
  */
-async function denial(call) {
+async function denial(call, rerunLines) {
   // The explanation is recorded after the response, and so perhaps after the row was drawn.
   call.why ??= (await show('calls', { number: call.number })).calls[0]?.why;
+  const advice = call.why?.advice.filter((/** @type {string} */ line) => rerunLines.length === 0 || rerunLines.includes(line));
   return [
     call.read_mode === 'eventual' && h('p', { class: 'note' }, STALE),
-    call.why ? explanation(call.why) : h('p', { class: 'soft' }, 'No explanation was recorded, because too many calls were denied at the same time.'),
+    call.why ? explanation({ ...call.why, advice }) : h('p', { class: 'soft' }, 'No explanation was recorded, because too many calls were denied at the same time.'),
     // Without the recorded request, What if would evaluate a different one.
     call.why?.question && h('a', { class: 'button', href: whatIfAddress(call.region, call.why.question) }, 'Ask what if'),
   ];
 }
 
 /**
- * Returns what reruns of a failed call have shown. Only a test cluster reruns calls, and only its recent ones.
+ * Shows and returns what reruns of a failed call have found. Only a test cluster reruns calls, and only its recent ones.
+ * @param {HTMLElement} target
  * @param {any} call
  */
-async function reruns(call) {
-  /** @type {{ lines: string[] }} */
-  const { lines } = await show('cause', { request_id: call.request_id });
-  return lines.length > 0 && [h('h2', null, 'Reruns'), h('ul', { class: 'reruns' }, lines.map((line) => h('li', null, line)))];
+async function showReruns(target, call) {
+  try {
+    /** @type {{ lines: string[] }} */
+    const { lines } = await show('cause', { request_id: call.request_id });
+    fill(target, lines.length > 0 && [h('h2', null, 'Reruns'), h('ul', { class: 'reruns' }, lines.map((line) => h('li', null, line)))]);
+    return lines;
+  } catch (error) {
+    fill(target, requestError(error).message);
+    return [];
+  }
 }
 
 /**
@@ -83,8 +92,8 @@ function detailsButton(call) {
 
     const [cause, why] = [h('div'), h('div')];
     line.after(h('tr', { class: 'explained' }, h('td', { colspan: HEADINGS.length, class: 'text' }, callFacts(call), cause, why)));
-    if (call.error) reruns(call).then((parts) => fill(cause, parts), (error) => fill(cause, requestError(error).message));
-    if (isDenied(call)) fill(why, await denial(call).catch((error) => requestError(error).message));
+    const rerunLines = call.error ? await showReruns(cause, call) : [];
+    if (isDenied(call)) fill(why, await denial(call, rerunLines).catch((error) => requestError(error).message));
   });
   return button;
 }

@@ -10,7 +10,7 @@ use keyrum_service::{
 use keyrum_state::KeyRef;
 use keyrum_types::{NodeId, TaggingOperation};
 
-use crate::explain::{DeniedCall, ExplainedDenial};
+use crate::explain::denied::{DeniedCall, ExplainedDenial};
 use crate::iam;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;

@@ -14,7 +14,7 @@ use keyrum_types::{KeyState, LogIndex, Region, escape_for_terminal, key_arn};
 use serde::{Deserialize, Serialize};
 
 use crate::ApiRequest;
-use crate::explain::rerun::SavedCaller;
+use crate::explain::rerun::caller::SavedCaller;
 use crate::protocol::json::{self, Value};
 use crate::protocol::model::OperationModel;
 use crate::service_call::SOURCE_ARN;
@@ -22,6 +22,12 @@ pub use header::{ASKS_DECISION_HEADER, DECISION_HEADER, Detail};
 
 /// The request members that name a key, in order of precedence.
 const KEY_MEMBERS: [&str; 4] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasName"];
+
+/// The first words of each advice that changes the request, and not the state.
+pub(crate) const AVOID_CONDITION: &str = "Send a request for which the condition";
+pub(crate) const PASS_SESSION_POLICY: &str = "Pass a session policy";
+pub(crate) const SERVICE_NEEDS_ROLE: &str = "A service principal has no identity policies";
+const REQUEST_ADVICE: [&str; 3] = [AVOID_CONDITION, PASS_SESSION_POLICY, SERVICE_NEEDS_ROLE];
 
 /// The record of one call.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -198,10 +204,7 @@ impl CallDecision {
             None => {}
         }
         let mut lines = vec![line];
-        if let Some(denial) = &self.denial {
-            lines.push(denial.headline());
-            lines.extend(denial.advice.iter().cloned());
-        }
+        lines.extend(self.denial.iter().flat_map(|denial| denial.lines(false)));
         self.summary = lines.iter().map(|line| escape_for_terminal(line).into_owned()).collect();
         self
     }
@@ -218,6 +221,14 @@ pub fn client_advice(keys: &[String]) -> Option<String> {
 }
 
 impl Denial {
+    /// Returns the headline and the advice. Advice to change a policy or a grant may undo a write that a test has meant, so
+    /// it needs `may_change_state`. Only the first line of the advice can be such.
+    pub fn lines(&self, may_change_state: bool) -> Vec<String> {
+        let changes_request = |line: &String| REQUEST_ADVICE.iter().any(|start| line.starts_with(start));
+        let is_first_shown = may_change_state || self.advice.first().is_some_and(changes_request);
+        [self.headline()].into_iter().chain(self.advice.iter().skip(usize::from(!is_first_shown)).cloned()).collect()
+    }
+
     /// Returns the action, the resource and the cause in one sentence.
     pub fn headline(&self) -> String {
         let (Some(action), Some(resource), Some(policy)) = (&self.action, &self.resource, &self.policy) else {

@@ -100,6 +100,12 @@ impl Suite {
         serde_json::from_value::<Vec<String>>(report["causes"].clone()).unwrap().join("\n")
     }
 
+    /// Returns the output of `keyrum test calls`.
+    fn listed_calls(&self) -> String {
+        let output = Command::new(keyrum()).args(["test", "calls", "--data"]).arg(&self.data).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    }
+
     /// Sends a call that must fail, and asserts that its cause has each of these texts. Returns the cause.
     async fn assert_cause(&self, region: &str, operation: &str, body: Value, texts: &[&str]) -> String {
         let cause = self.cause_of(&self.send(region, operation, &body).await).await;
@@ -236,6 +242,9 @@ async fn check_spellings(suite: &Suite) {
     let foreign = json!(format!("arn:aws:kms:{STANDBY}:{ACCOUNT}:key/{}", key.as_str().unwrap()));
     let own = format!("It would succeed with KeyId arn:aws:kms:{FIRST_REGION}:{ACCOUNT}:key/");
     suite.assert_cause(FIRST_REGION, "Encrypt", encrypt(&foreign), &[&own]).await;
+
+    let both = r#"call 2, Encrypt: EncryptionContext {"tenant":"a"}, CiphertextBlob decoded from Base64."#;
+    suite.assert_cause(FIRST_REGION, "Decrypt", json!({ "CiphertextBlob": twice }), &[both]).await;
 }
 
 in_both_modes!(check_regions, dev_tries_other_regions, cluster_up_tries_other_regions);
@@ -273,6 +282,115 @@ async fn check_regions(suite: &Suite) {
     suite.post("faults", json!({ "fault": "outage", "region": FIRST_REGION })).await;
     let named = ["caused this", "It would succeed in eu-west-1.", "no KMS request reached another Region"];
     suite.assert_cause(FIRST_REGION, "Encrypt", encrypt(&key), &named).await;
+}
+
+/// Catches a success that is claimed for a Region that the fault covers too, for an unrelated key with the same alias, or
+/// for a replica in a Region that the cluster lacks.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_false_success_is_claimed_elsewhere() {
+    let suite = Suite::of_dev(small_cluster(&[]).await);
+    let key = suite.create_key(json!({ "MultiRegion": true })).await;
+    suite.call("ReplicateKey", json!({ "KeyId": key, "ReplicaRegion": STANDBY })).await;
+    suite.post("settle", json!({})).await;
+    let unrelated = suite.call_in(STANDBY, "CreateKey", json!({})).await["KeyMetadata"]["KeyId"].clone();
+    for (region, split) in [(FIRST_REGION, &key), (STANDBY, &unrelated)] {
+        suite.call_in(region, "CreateAlias", json!({ "AliasName": "alias/same", "TargetKeyId": key })).await;
+        suite.call_in(region, "CreateAlias", json!({ "AliasName": "alias/split", "TargetKeyId": split })).await;
+    }
+
+    let answer =
+        |region: Value| json!({ "fault": "answer", "answer": { "error": "ThrottlingException" }, "region": region });
+    let outage = json!({ "fault": "outage", "region": FIRST_REGION });
+    for (faults, alias, succeeds) in [
+        (vec![answer(Value::Null)], "alias/same", false),
+        (vec![answer(json!(FIRST_REGION)), answer(json!(STANDBY))], "alias/same", false),
+        (vec![answer(json!(FIRST_REGION))], "alias/same", true),
+        (vec![outage.clone()], "alias/same", true),
+        (vec![outage], "alias/split", false),
+    ] {
+        for fault in &faults {
+            suite.post("faults", fault.clone()).await;
+        }
+        let cause = suite.assert_cause(FIRST_REGION, "Encrypt", encrypt(&json!(alias)), &["caused this"]).await;
+        assert_eq!(cause.contains("It would succeed in eu-west-1."), succeeds, "{faults:?}, {alias}: {cause}");
+        suite.control("DELETE", "faults", json!({})).await;
+    }
+
+    for (alias, succeeds) in [("alias/same", true), ("alias/split", false)] {
+        suite.call("DeleteAlias", json!({ "AliasName": alias })).await;
+        let cause = suite.assert_cause(FIRST_REGION, "Encrypt", encrypt(&json!(alias)), &["DeleteAlias."]).await;
+        assert_eq!(cause.contains("It would succeed in eu-west-1."), succeeds, "{alias}: {cause}");
+    }
+
+    let replica = json!({ "KeyId": key, "ReplicaRegion": "xx-nowhere-1" });
+    let cause = suite.assert_cause(STANDBY, "ReplicateKey", replica, &[]).await;
+    assert!(!cause.contains("would"), "{cause}");
+}
+
+/// Catches advice to undo a write in any section or in `keyrum test calls`, and the loss of advice that undoes none.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_advice_that_undoes_a_write_is_omitted() {
+    let suite = Suite::of_dev(small_cluster(&[]).await);
+    let dev = suite.dev.as_ref().unwrap();
+    let key = suite.create_key(json!({})).await;
+    let user = create_user(dev, "ci").await;
+    let request = RawRequest::kms("Encrypt", encrypt(&key).to_string())
+        .signed_with(&user, (&suite.endpoint, FIRST_REGION, "kms"));
+    let never_allowed = request.send(&suite.endpoint).await.unwrap();
+    assert!(suite.cause_of(&never_allowed).await.contains("Add an identity policy"));
+    assert_eq!(suite.listed_calls().matches("Add an identity policy").count(), 1);
+
+    let grantee = format!("arn:aws:iam::{ACCOUNT}:user/ci");
+    let grant = json!({ "KeyId": key, "GranteePrincipal": grantee, "Operations": ["Encrypt"] });
+    let grant = suite.call("CreateGrant", grant).await["GrantId"].clone();
+    suite.call("RevokeGrant", json!({ "KeyId": key, "GrantId": grant })).await;
+    request.send(&suite.endpoint).await.unwrap();
+    suite.call("DescribeKey", json!({ "KeyId": key })).await;
+    let report = suite.report(&request.send(&suite.endpoint).await.unwrap()).await.to_string();
+    assert!(report.contains("RevokeGrant.") && !report.contains("Add an identity policy"), "{report}");
+    let listed = suite.listed_calls();
+    assert_eq!(listed.matches("Add an identity policy").count(), 1, "{listed}");
+
+    let allow = json!({ "Effect": "Allow", "Principal": { "AWS": ACCOUNT }, "Action": "kms:*", "Resource": "*" });
+    let mut deny = json!({ "Effect": "Deny", "Principal": "*", "Action": "kms:Encrypt", "Resource": "*" });
+    let policy = |deny: &Value| json!({ "Statement": [allow, deny] }).to_string();
+    let denying = suite.create_key(json!({ "Policy": policy(&deny) })).await;
+    let cause = suite.assert_cause(FIRST_REGION, "Encrypt", encrypt(&denying), &["denied by statement 2"]).await;
+    assert!(!cause.contains("Remove"), "{cause}");
+
+    deny["Condition"] = json!({ "StringNotEquals": { "kms:EncryptionContext:tenant": "acme" } });
+    suite.call("PutKeyPolicy", json!({ "KeyId": key, "Policy": policy(&deny) })).await;
+    let named = ["PutKeyPolicy.", "Send a request for which the condition StringNotEquals"];
+    suite.assert_cause(FIRST_REGION, "Encrypt", encrypt(&key), &named).await;
+}
+
+/// Catches successful dry runs that evict the request of a real failure.
+#[tokio::test(flavor = "multi_thread")]
+async fn dry_runs_evict_no_failure() {
+    let suite = Suite::of_dev(small_cluster(&[]).await);
+    let keys = [suite.create_key(json!({})).await, suite.create_key(json!({})).await];
+    suite.call("DisableKey", json!({ "KeyId": keys[0] })).await;
+    let failed = suite.send(FIRST_REGION, "Encrypt", &encrypt(&keys[0])).await;
+    for _ in 0..16 {
+        suite.send(FIRST_REGION, "Encrypt", &json!({ "KeyId": keys[1], "Plaintext": SECRET, "DryRun": true })).await;
+    }
+    let cause = suite.cause_of(&failed).await;
+    assert!(cause.contains("before call 3, DisableKey."), "{cause}");
+}
+
+/// Catches a healthy Region that is said not to respond, after a paused one has used up the time.
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_a_paused_region_is_not_blamed_on_another() {
+    let suite = Suite::of_dev(small_cluster(&[]).await);
+    let key = suite.create_key(json!({})).await;
+    suite.call("DisableKey", json!({ "KeyId": key })).await;
+    for _ in 0..4 {
+        suite.send(FIRST_REGION, "Encrypt", &encrypt(&key)).await;
+    }
+    let pause = Command::new(keyrum()).args(["fault", "pause", "eu-west-1/1", "--data"]).arg(&suite.data).output();
+    assert!(pause.as_ref().unwrap().status.success(), "{pause:?}");
+    let listed = suite.listed_calls();
+    assert!(listed.contains("left no time") && !listed.contains("did not respond"), "{listed}");
 }
 
 /// Catches an entry of IAM or the clock that is not worded, because it has no call, and a history that a reset or a
@@ -350,8 +468,7 @@ async fn check_no_trace(suite: &Suite, audit: &Path) {
         let cause = suite.cause_of(response).await;
         assert!(cause.contains("It would have succeeded before call 2, ScheduleKeyDeletion."), "{cause}");
     }
-    let output = Command::new(keyrum()).args(["test", "calls", "--data"]).arg(&suite.data).output().unwrap();
-    let listed = String::from_utf8(output.stdout).unwrap();
+    let listed = suite.listed_calls();
     assert_eq!(listed.matches("before call 2, ScheduleKeyDeletion.").count(), 2, "{listed}");
 
     assert!(before.1 > 0);

@@ -11,17 +11,19 @@ use std::time::Duration;
 
 use keyrum_consensus::{HistoryEntry, ReadMode};
 use keyrum_endpoint::api_faults::{FailedRequest, LoggedCall, RerunInputs};
+use keyrum_server::decision::Denial;
 use keyrum_server::explain::rerun::{
     Failure, NamedEntry, RerunCaller, RerunReport, RerunRequest, Spelling, UNKNOWN_CALLER, request_id_of,
 };
 use keyrum_types::Region;
+use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
 use super::choice::is_decided_by_state;
 use crate::ControlError;
 use crate::controller::LocalCluster;
 use crate::discovery::RunningCluster;
-use crate::faults::ledger::LedgerEntry;
+use crate::faults::ledger::{InjectedFault, LedgerEntry};
 use crate::history::{self, HistoryQuery, LIMIT_MAX};
 use crate::region_client::RegionClient;
 
@@ -55,13 +57,19 @@ impl<'e> Explainer<'e> {
         Ok(Self { cluster: cluster.find().await?, calls, ledger, inputs: cluster.rerun_inputs().await?, deadline })
     }
 
-    /// Returns whether the log has kept a call's request.
+    /// Returns whether the log has kept a call's request, and a rerun can judge it.
     pub(super) fn has_request_of(&self, call: &LoggedCall) -> bool {
         self.subject(call).is_some()
     }
 
     fn subject<'s>(&'s self, call: &'s LoggedCall) -> Option<Subject<'s>> {
         let request = self.inputs.failed.iter().find(|request| request.number == call.number)?;
+
+        // A dry run of ReplicateKey accepts a Region that the cluster lacks, so its success would prove nothing.
+        let target = request.members.get("ReplicaRegion").and_then(Value::as_str);
+        if target.is_some_and(|target| self.cluster.order.iter().all(|region| region.as_str() != target)) {
+            return None;
+        }
         Some(Subject { call, region: call.region.as_ref()?, request })
     }
 
@@ -103,14 +111,22 @@ impl<'e> Explainer<'e> {
                 Vec::from_iter(call.message.clone())
             };
         };
-        let has_met = |entry: &&LedgerEntry| {
-            entry.fault.number == number
-                && entry.at_endpoint.as_ref().is_some_and(|count| count.calls.contains(&call.number))
-        };
-        let description =
-            self.ledger.iter().rfind(has_met).map_or_default(|entry| format!(": {}", entry.fault.description));
+        let description = self.fault_of(call).map_or_default(|fault| format!(": {}", fault.description));
         let when = if was_executed(call) { ", after the Region had executed the call" } else { "" };
         vec![format!("Fault {number} caused this{when}{description}.")]
+    }
+
+    /// Returns the faults that the endpoint held at the time of a call.
+    fn faults_at(&self, call: &LoggedCall) -> impl Iterator<Item = &InjectedFault> {
+        let number = call.number;
+        let was_held =
+            move |entry: &&LedgerEntry| entry.at_endpoint.as_ref().is_some_and(|count| count.calls.contains(&number));
+        self.ledger.iter().rev().filter(was_held).map(|entry| &entry.fault)
+    }
+
+    /// Returns the fault that has failed a call.
+    fn fault_of(&self, call: &LoggedCall) -> Option<&InjectedFault> {
+        self.faults_at(call).find(|fault| Some(fault.number) == call.fault)
     }
 
     fn caller_of(&self, subject: &Subject<'_>) -> Option<RerunCaller> {
@@ -148,8 +164,10 @@ impl<'e> Explainer<'e> {
     async fn rerun(&self, region: &Region, request: &RerunRequest) -> Result<RerunReport, String> {
         let client = RegionClient::of(&self.cluster, region);
         let response = client.read(|node| async move { node.rerun(request).await });
-        match timeout_at(self.deadline.min(Instant::now() + REGION_TIME_MAX), response).await {
+        let own_deadline = Instant::now() + REGION_TIME_MAX;
+        match timeout_at(self.deadline.min(own_deadline), response).await {
             Ok(report) => report.map_err(|error| error.to_string()),
+            Err(_) if self.deadline < own_deadline => Err("the reruns of other calls left no time".to_owned()),
             Err(_) => Err(format!("{region} did not respond in time")),
         }
     }
@@ -182,7 +200,7 @@ impl<'e> Explainer<'e> {
             lines.push("Not all earlier states were tried, because the history is too long or incomplete.".to_owned());
         }
 
-        lines.extend(denial(call, may_advise(report)));
+        lines.extend(denial(call, may_advise(call, report)));
         lines
     }
 
@@ -252,8 +270,10 @@ fn was_executed(call: &LoggedCall) -> bool {
 }
 
 /// Returns whether advice to change the state is safe: the request itself is right, and the advice undoes no write.
-fn may_advise(report: &RerunReport) -> bool {
-    report.breaking.is_none() && report.spelling.is_none() && !report.is_incomplete
+fn may_advise(call: &LoggedCall, report: &RerunReport) -> bool {
+    // Somebody has written an explicit Deny, even if no earlier state allowed the request.
+    let is_explicit = denial_of(call).is_some_and(|denial| denial.statement.is_some());
+    !is_explicit && report.breaking.is_none() && report.spelling.is_none() && !report.is_incomplete
 }
 
 /// Returns a call's name in a sentence about `region`, such as `call 3, RevokeGrant`.
@@ -262,11 +282,11 @@ fn name_call(call: &LoggedCall, region: &Region) -> String {
     format!("call {}, {}{elsewhere}", call.number, call.operation)
 }
 
-/// Returns the reason for a call's denial, its near matches, and with `may_advise` the change that would allow it.
+/// Returns the reason for a call's denial, its near matches, and with `may_advise` the change of state that would allow it.
 fn denial(call: &LoggedCall, may_advise: bool) -> Vec<String> {
-    let Some(denial) = call.decision.as_ref().and_then(|decision| decision.denial.as_ref()) else {
-        return Vec::new();
-    };
-    let advice = denial.advice.iter().skip(usize::from(!may_advise)).cloned();
-    [denial.headline()].into_iter().chain(advice).collect()
+    denial_of(call).map_or_default(|denial| denial.lines(may_advise))
+}
+
+fn denial_of(call: &LoggedCall) -> Option<&Denial> {
+    call.decision.as_ref()?.denial.as_ref()
 }

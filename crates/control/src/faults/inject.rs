@@ -244,7 +244,7 @@ impl Injection<'_> {
             let api_injection = ApiFaultInjection { number, fault: api_fault, times: None, for_ms: self.for_ms };
             let active = self.injector.api_faults(ApiFaultRequest::Inject(api_injection)).await?;
             if let Some(active) = active.first() {
-                injected.kind = active.fault.region.clone().map_or(LedgerKind::Answer, LedgerKind::Outage);
+                injected.kind = active.fault.region.clone().map_or(LedgerKind::Answer(None), LedgerKind::Outage);
                 injected.description = describe::outage(&describe::api_fault(active));
                 let lacks_upstream = self.requires_upstream && !active.has_upstream;
                 injected.void_option = lacks_upstream.then(|| no_effect::NO_UPSTREAM.to_owned());
@@ -276,7 +276,8 @@ impl Injection<'_> {
         let active = active
             .first()
             .ok_or_else(|| ControlError::conflict("the fault expired immediately; inject it with a longer duration"))?;
-        Ok(self.record(self.describe_fault(active.number, LedgerKind::Answer, describe::api_fault(active))).await)
+        let kind = LedgerKind::Answer(active.fault.region.clone());
+        Ok(self.record(self.describe_fault(active.number, kind, describe::api_fault(active))).await)
     }
 
     /// Makes the supervisor kill or pause a node.

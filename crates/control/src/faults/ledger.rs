@@ -24,8 +24,8 @@ pub enum LedgerKind {
     Nodes,
     /// A `lag` fault, which only nodes hold too. Its effects are the writes that it hides.
     Lag,
-    /// An `answer` fault, which the endpoint holds.
-    Answer,
+    /// An `answer` fault, which the endpoint holds, with the Region that it is limited to.
+    Answer(Option<Region>),
     /// An outage of this Region, which the endpoint and the Region's nodes hold.
     Outage(Region),
     /// A fault of the mock key stores.
@@ -171,7 +171,7 @@ impl InjectedFault {
     pub(crate) fn lost_region(&self) -> Option<&Region> {
         match &self.kind {
             LedgerKind::Outage(region) => Some(region),
-            LedgerKind::Nodes | LedgerKind::Lag | LedgerKind::Answer | LedgerKind::Stores => None,
+            LedgerKind::Nodes | LedgerKind::Lag | LedgerKind::Answer(_) | LedgerKind::Stores => None,
         }
     }
 }
@@ -200,7 +200,7 @@ impl LedgerEntry {
                 Some(count) => counts.push(count),
                 None => self.is_uncertain = true,
             },
-            LedgerKind::Answer | LedgerKind::Outage(_) => {
+            LedgerKind::Answer(_) | LedgerKind::Outage(_) => {
                 if let Some(count) = collection.endpoint.faults.iter().rfind(|count| count.number == number) {
                     self.is_active = count.is_active;
                     self.at_endpoint = Some(count.clone());

@@ -304,7 +304,7 @@ impl CallLog {
             None => keyrum_server::metrics::error_of(response),
         };
         let message = if is_sent { message_of(response) } else { None };
-        if error.is_some() {
+        if error.as_deref().is_some_and(|error| error != "DryRunOperationException") {
             self.keep_request(ticket, request, None);
         }
 

@@ -13,7 +13,8 @@ use keyrum_state::{Caller, DeniedCheck, KeyRef};
 use keyrum_types::{Operation, key_arn};
 use serde_json::{Map, Value, json};
 
-use super::{DryRunResult, Explanation, SESSION_POLICIES, report};
+use super::dry_run::DryRunResult;
+use super::{Explanation, SESSION_POLICIES, report};
 use crate::decision::{Denial, truncate};
 use crate::protocol::model::{Model, OperationModel, ShapeKind};
 use crate::{ApiAction, ApiError};

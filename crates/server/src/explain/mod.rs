@@ -6,7 +6,8 @@
 //! log, and contacts no custom key store. If the user gives only some parameters, the `request` module builds the
 //! smallest request that passes validation. [`rerun`] explains any failed call with such dry runs.
 
-mod denied;
+pub(crate) mod denied;
+mod dry_run;
 mod explanation;
 mod new_primary;
 mod not_evaluated;
@@ -17,22 +18,20 @@ pub mod rerun;
 
 use std::collections::BTreeMap;
 
-use keyrum_authz::{Evidence, VIA_SERVICE};
+use keyrum_authz::VIA_SERVICE;
 use keyrum_consensus::ReadMode;
-use keyrum_service::{AuditTrace, RequestContext, Service, with_evidence};
+use keyrum_service::Service;
 use keyrum_state::{Caller, Key, UNDECLARED_ROLE};
 use keyrum_types::{AccountId, PrincipalError, PrincipalName, Region, account_id_of};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 pub use self::denied::{DeniedCall, ExplainedDenial, describe_denied_move};
+use self::dry_run::{DryRunResult, dry_run, dry_run_context};
 pub use self::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
 use crate::admin::identities::identity_of;
-use crate::backend::Backend;
 use crate::client_context::{ClientCondition, is_network_key, values_in};
-use crate::protocol::error::ApiError;
 use crate::protocol::model::OperationModel;
-use crate::protocol::validate;
 use crate::service_call::ServiceCall;
 use crate::{ApiAction, ApiService};
 
@@ -120,12 +119,6 @@ impl OneOrMore {
     }
 }
 
-/// The result of a dry run, and the evidence for its authorization decisions.
-pub(crate) struct DryRunResult {
-    outcome: Result<(), ApiError>,
-    evidence: Vec<Evidence>,
-}
-
 /// Returns the explanation for a question. The error is an HTTP status and a message: 400 for an invalid question, or
 /// 503 if the Region cannot evaluate it.
 pub(crate) async fn explain_question(service: &Service, question: Question) -> Result<Explanation, (u16, String)> {
@@ -173,43 +166,6 @@ async fn evaluate_kms(
         dry_run(service, operation, &context, request.to_string().as_bytes()).await
     };
     Ok((request, result))
-}
-
-/// Validates a request, and executes it as a dry run.
-async fn dry_run(
-    service: &Service,
-    operation: &'static OperationModel,
-    context: &RequestContext,
-    body: &[u8],
-) -> DryRunResult {
-    let mut input = match validate::check(operation, body) {
-        Ok(input) => input,
-        Err(error) => {
-            return DryRunResult { outcome: Err(error), evidence: Vec::new() };
-        }
-    };
-    input.set_flag("DryRun");
-    let (result, evidence) = with_evidence(service.call(operation, context, input)).await;
-    let outcome = match result {
-        Ok(_) => Ok(()),
-        Err(error) if error.code == "DryRunOperationException" => Ok(()),
-        Err(error) => Err(error),
-    };
-    DryRunResult { outcome, evidence }
-}
-
-/// Returns the context for a dry run by this caller. No client sent the request, so its ID is all zeros.
-fn dry_run_context(caller: Caller) -> RequestContext {
-    RequestContext {
-        caller,
-        based_on: Vec::new(),
-        retry: None,
-        mode: ReadMode::Linearizable,
-        request_id: [0; 16],
-        trace: AuditTrace::default(),
-        dry_run: true,
-        pinned_view: None,
-    }
 }
 
 /// Finds an operation of any service by name, ignoring case and hyphens. The name may have its service's prefix.

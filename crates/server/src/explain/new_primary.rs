@@ -8,7 +8,8 @@ use keyrum_state::KeyRef;
 use keyrum_types::{Operation, Region};
 use serde_json::Value;
 
-use super::{DryRunResult, Explanation};
+use super::dry_run::DryRunResult;
+use super::explanation::Explanation;
 use crate::operations::api_error;
 use crate::protocol::model::OperationModel;
 

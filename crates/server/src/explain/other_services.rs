@@ -8,8 +8,9 @@ use keyrum_state::{Caller, State};
 use keyrum_types::{IamName, Operation, PrincipalName, TaggingOperation, account_id_of, resource_of};
 use serde_json::{Map, Value, json};
 
+use super::Question;
+use super::dry_run::{DryRunResult, dry_run, dry_run_context};
 use super::request::{PLACEHOLDER, RequestBuilder, set_caller_condition_key};
-use super::{DryRunResult, Question, dry_run, dry_run_context};
 use crate::backend::Backend;
 use crate::protocol::model::OperationModel;
 use crate::protocol::query::Form;

@@ -15,10 +15,10 @@ use keyrum_state::{Caller, ControlPolicy, Feature, GrantPrincipal, Key, KeyRef, 
 use keyrum_types::{Arn, GrantOperation, Resource, account_id_of, resource_of};
 use serde_json::Value;
 
-use super::DryRunResult;
+use super::dry_run::DryRunResult;
 use super::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
 use crate::client_context::{describe_given, settable_key};
-use crate::decision::{Denial, client_advice};
+use crate::decision::{AVOID_CONDITION, Denial, PASS_SESSION_POLICY, SERVICE_NEEDS_ROLE, client_advice};
 use crate::{ApiAction, ApiService};
 
 /// The maximum number of a key's grants to search for near matches.
@@ -272,8 +272,7 @@ impl ExplanationContext<'_> {
                 )
             }
             DeniedReason::NoIdentityBasedPolicy if is_service => {
-                "A service principal has no identity policies, so it cannot call this operation. Call it as a role."
-                    .to_owned()
+                format!("{SERVICE_NEEDS_ROLE}, so it cannot call this operation. Call it as a role.")
             }
             DeniedReason::NoIdentityBasedPolicy if key.is_some() && !is_cross_account => {
                 format!("Add {identity_policy}. Alternatively, add {key_policy_or_grant}.")
@@ -293,7 +292,7 @@ impl ExplanationContext<'_> {
                 }
             }
             DeniedReason::NoSessionPolicy => {
-                format!("Pass a session policy that also {permission}.")
+                format!("{PASS_SESSION_POLICY} that also {permission}.")
             }
             DeniedReason::NoPermissionsBoundary => {
                 format!("Use a permissions boundary that {permission}.")
@@ -361,7 +360,7 @@ impl ExplanationContext<'_> {
                  grant overrides a Deny."
             ),
             Some(condition) => format!(
-                "Send a request for which the condition {condition} is false. All other \
+                "{AVOID_CONDITION} {condition} is false. All other \
                  requests are denied by {label}, and no Allow statement or grant \
                  overrides a Deny."
             ),

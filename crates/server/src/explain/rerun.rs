@@ -6,7 +6,7 @@
 //!
 //! A rerun changes nothing. Its report has no blob and no error message, because a message can repeat the request.
 
-mod caller;
+pub(crate) mod caller;
 mod entry;
 mod kept;
 mod spelling;
@@ -26,7 +26,8 @@ pub use self::caller::{RerunCaller, SavedCaller};
 pub use self::entry::{NamedEntry, request_id_of};
 pub use self::kept::members_to_keep;
 pub use self::spelling::{Producer, Spelling, move_arns};
-use super::{dry_run, dry_run_context, find_action};
+use super::dry_run::{dry_run, dry_run_context};
+use super::find_action;
 use crate::ApiAction;
 use crate::protocol::model::OperationModel;
 
@@ -67,7 +68,7 @@ pub struct Failure {
 pub struct RerunReport {
     /// The error of the unchanged request, or `None` if it succeeds.
     pub error: Option<String>,
-    /// The ID of the key that the unchanged request used.
+    /// The ID of the key that the unchanged request used, or else the one that it used before `breaking`.
     pub key_id: Option<String>,
     /// Whether that key is the primary key of a multi-Region key.
     pub is_primary_key: bool,
@@ -192,7 +193,7 @@ impl Rerunner<'_> {
             Some(error) if error == failure.error => {
                 report.spelling = self.find_spelling(&failure.producers, unchanged.key).await?;
                 report.later = self.find_later(later).await?;
-                (report.breaking, report.error_began) = self.find_breaking(error, earlier).await?;
+                self.find_breaking(error, earlier, report).await?;
             }
             // The call has met something that no rerun reproduces.
             _ => {}
@@ -231,14 +232,10 @@ impl Rerunner<'_> {
         Ok(None)
     }
 
-    /// Returns the entry after the last state that accepts the request, and a later entry that began `error`.
+    /// Reports the entry after the last state that accepts the request, and a later entry that began `error`.
     ///
     /// A bisection would not work, because a request also fails before its key exists.
-    async fn find_breaking(
-        &self,
-        error: &str,
-        states: &[PastState],
-    ) -> Result<(Option<NamedEntry>, Option<NamedEntry>), TimedOut> {
+    async fn find_breaking(&self, error: &str, states: &[PastState], report: &mut RerunReport) -> Result<(), TimedOut> {
         let mut began = None;
         for [past, next] in states.array_windows().rev() {
             let attempt = self.attempt(&past.state, self.members).await?;
@@ -247,12 +244,15 @@ impl Rerunner<'_> {
                     let name = |before: &PastState, after: &PastState| {
                         NamedEntry::new(&after.entry, &before.state, attempt.key)
                     };
-                    return Ok((Some(name(past, next)), began.map(|(before, after)| name(before, after))));
+                    report.breaking = Some(name(past, next));
+                    report.error_began = began.map(|(before, after)| name(before, after));
+                    report.key_id = report.key_id.take().or_else(|| attempt.key.map(|key| key.id.to_string()));
+                    break;
                 }
                 Some(other) if other != error => began = began.or(Some((past, next))),
                 Some(_) => {}
             }
         }
-        Ok((None, None))
+        Ok(())
     }
 }

@@ -36,7 +36,7 @@ use keyrum_state::{Caller, IdentityName, KeyRef};
 use keyrum_types::{EncryptionAlgorithm, Operation, TaggingOperation};
 
 use crate::backend::Backend;
-use crate::explain::{DeniedCall, ExplainedDenial};
+use crate::explain::denied::{DeniedCall, ExplainedDenial};
 use crate::iam;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;

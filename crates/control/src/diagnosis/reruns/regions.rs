@@ -1,6 +1,7 @@
 //! Reruns a failed call in the other Regions, on their newest states, and says what differs where it succeeds.
 
 use futures_util::future::join_all;
+use keyrum_endpoint::api_faults::LoggedCall;
 use keyrum_failover::{Cluster, Difference, FailedCall, RecordedCalls, compare_members};
 use keyrum_runtime::World;
 use keyrum_server::explain::rerun::{RerunCaller, RerunReport, RerunRequest, move_arns};
@@ -9,6 +10,7 @@ use tokio::time::timeout_at;
 
 use super::{Explainer, Subject, may_advise};
 use crate::failover::read_state;
+use crate::faults::ledger::LedgerKind;
 
 /// The operations whose success proves that they have found the right key, whichever it is.
 const PROVING: [&str; 4] = ["Decrypt", "ReEncrypt", "Verify", "VerifyMac"];
@@ -21,14 +23,28 @@ impl Explainer<'_> {
         if subject.call.error.as_deref() == Some("AlreadyExistsException") {
             return Vec::new();
         }
-        let others = self.cluster.order.iter().filter(|region| *region != subject.region);
-        let reports = join_all(others.map(async |region| Some((region, self.rerun_in(subject, region).await?)))).await;
+        let others = self.cluster.order.iter();
+        let others = others.filter(|region| *region != subject.region && !self.shares_obstacle(subject.call, region));
+        let reports = join_all(others.map(async |region| Some((region, self.rerun_in(subject, region).await?))));
+        let is_proving = PROVING.contains(&&*subject.call.operation);
+        let is_alias = subject.call.key.as_ref().is_some_and(|key| key.contains("alias/"));
 
-        let is_related = |report: &RerunReport| match at_home {
-            Some(home) => {
-                home.key_id.is_none() || home.key_id == report.key_id || PROVING.contains(&&*subject.call.operation)
+        // An alias can name another key in each Region, and a call that a fault has failed does not say which.
+        let own_key = async {
+            match at_home {
+                Some(home) => home.key_id.clone(),
+                None if is_alias && !is_proving => self.rerun_in(subject, subject.region).await?.key_id,
+                None => None,
             }
-            None => report.key_id.is_some(),
+        };
+        let (reports, own_key) = tokio::join!(reports, own_key);
+
+        let is_related = |report: &RerunReport| match &own_key {
+            _ if is_proving => true,
+            Some(own) => report.key_id.as_ref() == Some(own),
+            // The request finds no key in its own Region, as when a client has the wrong Region.
+            None if at_home.is_some() => true,
+            None => !is_alias && report.key_id.is_some(),
         };
         let accepting =
             reports.into_iter().flatten().filter(|(_, report)| report.error.is_none() && is_related(report));
@@ -43,7 +59,7 @@ impl Explainer<'_> {
         if let Some(home) = at_home {
             let differences = timeout_at(self.deadline, self.differences(subject, region)).await.ok().flatten();
             lines.extend(differences.into_iter().flatten().map(|Difference { text, fix }| match fix {
-                Some(fix) if may_advise(home) => format!("{text} {fix}"),
+                Some(fix) if may_advise(subject.call, home) => format!("{text} {fix}"),
                 _ => text,
             }));
         }
@@ -62,8 +78,17 @@ impl Explainer<'_> {
 
     /// Returns whether a Region had an outage at the time of a call.
     fn had_outage(&self, subject: &Subject<'_>, region: &Region) -> bool {
-        let outages = self.ledger.iter().filter(|entry| entry.fault.lost_region() == Some(region));
-        outages.filter_map(|entry| entry.at_endpoint.as_ref()).any(|count| count.calls.contains(&subject.call.number))
+        self.faults_at(subject.call).any(|fault| fault.lost_region() == Some(region))
+    }
+
+    /// Returns whether an injected error or a quota, which no rerun meets, may fail a call in another Region too.
+    fn shares_obstacle(&self, call: &LoggedCall, region: &Region) -> bool {
+        if call.fault.is_none() {
+            // All Regions have the same quotas.
+            return call.error.as_deref() == Some("ThrottlingException");
+        }
+        self.fault_of(call).is_none_or(|fault| fault.kind == LedgerKind::Answer(None))
+            || self.faults_at(call).any(|fault| matches!(&fault.kind, LedgerKind::Answer(Some(own)) if own == region))
     }
 
     /// Returns what a call's Region lacks, compared with a Region that accepts the call.

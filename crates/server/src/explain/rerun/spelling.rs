@@ -70,9 +70,12 @@ impl Rerunner<'_> {
             self.operation.id,
             Operation::Decrypt | Operation::ReEncrypt | Operation::Verify | Operation::VerifyMac
         ) {
-            candidates.extend(self.decodings().into_iter().map(|changes| (None, changes)));
-            candidates
-                .extend(producers.iter().map(|producer| (Some(producer.number), self.parameters_of(producer, key))));
+            let decodings = self.decodings();
+            candidates.extend(decodings.iter().map(|changes| (None, changes.clone())));
+            for decoding in [Vec::new()].iter().chain(&decodings) {
+                let changes = |producer: &Producer| [self.parameters_of(producer, key), decoding.clone()].concat();
+                candidates.extend(producers.iter().map(|producer| (Some(producer.number), changes(producer))));
+            }
         }
         if self.operation.id == Operation::Verify {
             candidates.extend(["RAW", "DIGEST"].map(|name| (None, vec![Change::new("MessageType", json!(name))])));
