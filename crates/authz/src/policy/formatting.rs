@@ -23,6 +23,18 @@ pub fn format_policy(text: &str) -> String {
     };
     let mut out = String::with_capacity(2 * text.len());
     write(&document, 0, &mut out);
+    escape_beyond_latin1(&out)
+}
+
+/// Writes each character above U+00FF as an escape, because the API accepts it in a policy in no other form.
+fn escape_beyond_latin1(json: &str) -> String {
+    let mut out = String::with_capacity(json.len());
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(latin1) => out.push(latin1.into()),
+            Err(_) => write!(out, "\\u{unit:04X}").expect("writing to a String cannot fail"),
+        }
+    }
     out
 }
 

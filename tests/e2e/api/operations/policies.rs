@@ -20,6 +20,21 @@ pub(crate) const DEFAULT_POLICY: &str = r#"{
   } ]
 }"#;
 
+/// Catches a policy that GetKeyPolicy returns with characters which the API accepts only as escapes.
+#[tokio::test]
+async fn a_policy_with_escaped_characters_can_be_put_back() {
+    let account = TestAccount::on_shared_dev("escapes").await;
+    let key = account.new_key().await;
+    let statement =
+        json!({ "Effect": "Allow", "Principal": { "AWS": account.id }, "Action": "kms:*", "Resource": "*" });
+    let policy = format!(r#"{{"Id":"\u00e9 \u20ac \ud83d\udd11","Statement":[{statement}]}}"#);
+    account.kms.put_key_policy().key_id(&key.id).policy(policy).send().await.unwrap();
+
+    let read = account.kms.get_key_policy().key_id(&key.id).send().await.unwrap().policy.unwrap();
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&read).unwrap()["Id"], "é € 🔑");
+    account.kms.put_key_policy().key_id(&key.id).policy(read).send().await.unwrap();
+}
+
 /// Catches a policy whose size is not counted as in AWS KMS, and one that is rejected in the layout of GetKeyPolicy.
 #[tokio::test]
 async fn a_policy_counts_as_at_most_32768_characters() {
