@@ -11,8 +11,8 @@
 //! | Expansion of ML-KEM keys from seeds | ml-kem |
 //!
 //! Ed25519, ML-DSA and ML-KEM each use two libraries. Keyrum prefers aws-lc-rs because it is faster, but aws-lc-rs has
-//! no safe Rust API for the last three rows, and calling its C functions would require `unsafe`, which this project
-//! forbids. Trade-off: `EXTERNAL_MU` signing is slower, and there are more dependencies to update. We would drop the
+//! no safe Rust API for the last three rows, and calling its C functions would require `unsafe`, which this crate
+//! avoids. Trade-off: `EXTERNAL_MU` signing is slower, and there are more dependencies to update. We would drop the
 //! extra libraries if aws-lc-rs added these APIs.
 //!
 //! aws-lc does not accept an external random source. A seeded [`Entropy`] determines every key, because the rsa crate then

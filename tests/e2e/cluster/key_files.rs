@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -543,13 +544,14 @@ async fn a_secret_that_cannot_be_printed_is_an_error() {
         }
 
         // This reader is still there when the shares are written, and exits without reading them.
-        let (reader, writer) = std::io::pipe().unwrap();
-        let child = cluster.keyrum("domain-key", &args).stdout(writer).stderr(Stdio::piped()).spawn().unwrap();
-        wait::until_true("shares in the pipe", wait::LONG, async || rustix::io::ioctl_fionread(&reader).unwrap() > 0)
-            .await;
-        drop(reader);
-        assert_contains(&combined_output(&child.wait_with_output().unwrap()), &["without reading it"]);
-        assert!(read_files() == before && !backup.exists());
+        for (reader, writer) in pipe_and_socket() {
+            let child = cluster.keyrum("domain-key", &args).stdout(writer).stderr(Stdio::piped()).spawn().unwrap();
+            wait::until_true("unread shares", wait::LONG, async || rustix::io::ioctl_fionread(&reader).unwrap() > 0)
+                .await;
+            drop(reader);
+            assert_contains(&combined_output(&child.wait_with_output().unwrap()), &["without reading it"]);
+            assert!(read_files() == before && !backup.exists());
+        }
     }
 
     let identities = "[[account]]\nid = \"111122223333\"\n[[account.user]]\nname = \"ana\"\n";
@@ -570,13 +572,20 @@ async fn a_secret_that_cannot_be_printed_is_an_error() {
     // A slow reader gets the secret. A user has at most two access keys, so this needs another user.
     let identities = write_file(&cluster, "more.toml", &identities.replace("ana", "bea"));
     assert!(cluster.run_keyrum("identity", &["apply", &identities]).await.status.success());
-    let mut create = cluster.keyrum("identity", &["create-access-key", "111122223333:user/bea"]);
-    let mut child = create.stdout(Stdio::piped()).spawn().unwrap();
-    let reader = child.stdout.take().unwrap();
-    wait::until_true("secret in the pipe", wait::LONG, async || rustix::io::ioctl_fionread(&reader).unwrap() > 0).await;
-    assert!(child.try_wait().unwrap().is_none(), "the command ended before its secret was read");
-    assert_contains(&std::io::read_to_string(reader).unwrap(), &["shown only once"]);
-    assert!(child.wait().unwrap().success());
+    for (reader, writer) in pipe_and_socket() {
+        let create = ["create-access-key", "111122223333:user/bea"];
+        let mut child = cluster.keyrum("identity", &create).stdout(writer).spawn().unwrap();
+        wait::until_true("unread secret", wait::LONG, async || rustix::io::ioctl_fionread(&reader).unwrap() > 0).await;
+        assert!(child.try_wait().unwrap().is_none(), "the command ended before its secret was read");
+        assert_contains(&std::io::read_to_string(fs::File::from(reader)).unwrap(), &["shown only once"]);
+        assert!(child.wait().unwrap().success());
+    }
+}
+
+/// Returns the reading and writing ends of both things that shells connect commands with.
+fn pipe_and_socket() -> [(OwnedFd, OwnedFd); 2] {
+    let (pipe, socket) = (std::io::pipe().unwrap(), UnixStream::pair().unwrap());
+    [(pipe.0.into(), pipe.1.into()), (socket.0.into(), socket.1.into())]
 }
 
 /// Catches a forgotten passphrase that cannot be replaced, because a node rewrites the file that was moved away. Also
