@@ -52,11 +52,16 @@ fn a_blackout_loses_only_unsynced_writes() {
             "[[fault]]\nkind = \"{sync_fault_kind}\"\nafter_syncs = 3\nat = \"4s\"\nfor = \"1s\"\n\
              [[expect]]\nchecker = \"durable\"\nverdict = \"true\"\n"
         );
-        let (output, experiment, _) = run_scenario_with_env(&[], &(scenario + &extra_tables), &power_loss_args());
-        assert!(output.status.success(), "{output:?}");
-        let [_, at_sync, blackout] = &experiment.faults[..] else { panic!("{:?}", experiment.faults) };
-        assert!(at_sync.effects > Some(0), "{at_sync:?}");
-        assert!(blackout.effects > Some(0), "{blackout:?}");
+        let scenario = scenario + &extra_tables;
+        // A blackout can strike at a moment when every write is synced. Such a run must pass too, but shows no loss.
+        let has_lost_a_write = (0..5).any(|_| {
+            let (output, experiment, _) = run_scenario_with_env(&[], &scenario, &power_loss_args());
+            assert!(output.status.success(), "{output:?}");
+            let [_, at_sync, blackout] = &experiment.faults[..] else { panic!("{:?}", experiment.faults) };
+            assert!(at_sync.effects > Some(0), "{at_sync:?}");
+            blackout.effects > Some(0)
+        });
+        assert!(has_lost_a_write, "five blackouts lost no unsynced write");
     }
 }
 
