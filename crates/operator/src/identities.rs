@@ -273,7 +273,8 @@ impl IdentitiesFile {
         let change = first.write(|node| self.send(node, &request)).await.map_err(failed)?;
         let leaves_differences = (change.applied.as_ref())
             .is_some_and(|it| !(it.differing.is_empty() && it.deleted.is_empty() && it.notes.is_empty()));
-        Ok(Declared { summary: startup_summary(&self.file, &change), is_skipped: false, leaves_differences })
+        let is_skipped = change.applied.as_ref().is_some_and(|it| it.is_postponed);
+        Ok(Declared { summary: startup_summary(&self.file, &change), is_skipped, leaves_differences })
     }
 }
 
@@ -281,7 +282,7 @@ impl IdentitiesFile {
 pub struct Declared {
     /// The text for the user.
     pub summary: String,
-    /// Whether the file was not applied at all.
+    /// Whether the file was left to a later start.
     pub is_skipped: bool,
     /// Whether the cluster may still differ from the file.
     pub leaves_differences: bool,

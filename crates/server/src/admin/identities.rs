@@ -465,6 +465,7 @@ fn summary_of(report: &IdentityReport) -> ApplySummary {
         deleted: to_strings(&report.deleted),
         access_keys: report.generated_keys.iter().map(Into::into).collect(),
         notes: report.notes.clone(),
+        is_postponed: report.is_postponed,
     }
 }
 

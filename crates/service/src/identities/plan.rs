@@ -119,6 +119,8 @@ pub struct IdentityReport {
     pub reduced: Vec<IdentityName>,
     /// The sentences about what a start has removed, or has left although the file lacks it.
     pub notes: Vec<String>,
+    /// Whether a start has left the file to a later one, because the Region must be reconciled first.
+    pub is_postponed: bool,
 }
 
 impl IdentityReport {
@@ -382,7 +384,7 @@ impl IdentityManager {
             Err(refusal @ Refusal::NotReconciled { .. }) if !replace => {
                 tracing::warn!("the identity file has new identities, which the next start creates: {refusal}");
                 self.replication.recover(RecoveryStep::CompleteJoin).await?;
-                return Ok(IdentityReport::default());
+                return Ok(IdentityReport { is_postponed: true, ..IdentityReport::default() });
             }
             Err(refusal) => return Err(IdentityError::PlanRejected(refusal)),
         }

@@ -301,6 +301,9 @@ pub struct ApplySummary {
     /// The sentences about what a start has removed, or has left although the file lacks it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// Whether a start has left the file to a later one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_postponed: bool,
 }
 
 /// An identity that differs from its declaration in the file.

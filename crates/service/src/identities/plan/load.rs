@@ -74,7 +74,7 @@ impl IdentityManager {
             Err(IdentityError::PlanRejected(refusal @ Refusal::NotReconciled { .. })) => {
                 let mut report = self.apply_identities(plan, organization, false).await?;
                 report.notes.push(format!("a later start applies the file's edits: {refusal}"));
-                return Ok(report);
+                return Ok(IdentityReport { is_postponed: true, ..report });
             }
             changes => changes?,
         };
@@ -283,6 +283,7 @@ impl IdentityReport {
         self.generated_keys.extend(later.generated_keys);
         self.differing = later.differing;
         self.deleted = later.deleted;
+        self.is_postponed |= later.is_postponed;
     }
 }
 

@@ -350,3 +350,15 @@ async fn the_digest_of_a_secret_depends_on_the_domain_key() {
     assert!(baselines[0] == baselines[1] && baselines[1] != baselines[2]);
     assert!(!format!("{baselines:?}").contains("secret of"));
 }
+
+/// Catches a start that cannot apply the file before a reconciliation, and reports it as applied.
+#[tokio::test(start_paused = true)]
+async fn a_start_after_a_log_loss_reports_the_file_as_postponed() {
+    let fixture = Fixture::new().await;
+    assert!(!fixture.start(&plan(), with(FILE)).await.is_postponed);
+    let loss = keyrum_state::RecoveryStep::RecordLogLoss(["eu-west-1".parse().unwrap()].into());
+    fixture.service.replication().recover(loss).await.unwrap();
+
+    assert!(fixture.start(&edited_plan(), with(FILE)).await.is_postponed);
+    assert_eq!(fixture.is_active(ADA), Some(true));
+}
