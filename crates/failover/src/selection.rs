@@ -109,7 +109,7 @@ impl Request {
         let is_narrowed = !self.principals.is_empty() || !self.operations.is_empty();
         match keys.first() {
             None if self.keys.is_empty() => Err(CheckError::NoKeys(format!(
-                "there are no keys to check in {regions}; create keys first, or name a file that has some"
+                "there are no keys to check in {regions}; name a Region or a file that has some, or create them first"
             ))),
             None => {
                 Err(invalid(format!("none of the selected keys is in {regions}; select other keys or another Region")))

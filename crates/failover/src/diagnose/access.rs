@@ -333,7 +333,7 @@ impl Denial<'_> {
             let fix = match value {
                 Some(_) => Fix::AddTo(format!("the values of {}", condition.name)),
                 None => Fix::Text(format!(
-                    "Widen that condition. If nobody needs this use, add the condition in {} too.",
+                    "Make that condition match your application's requests, and use the same condition in {}.",
                     self.lost.region()
                 )),
             };
