@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use keyrum_state::{Identity, StackResource};
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, account_id_of};
 
 use crate::description::Description;
 
@@ -40,6 +40,12 @@ impl MentionedRoles {
                 self.0.insert((account, name.to_owned()));
             }
         }
+    }
+
+    /// Returns whether a text may have named the role with this ARN.
+    pub(crate) fn contains(&self, arn: &str) -> bool {
+        let name = arn.rsplit('/').next().unwrap_or_default();
+        [None, account_id_of(arn)].into_iter().any(|account| self.0.contains(&(account, name.to_owned())))
     }
 
     /// Adds the roles in what the files were loaded as.

@@ -116,6 +116,7 @@ pub(crate) fn read(
     let mut documents = Vec::new();
     let mut total_bytes = 0;
     let mut mentioned = MentionedRoles::default();
+    let mut outside_templates = MentionedRoles::default();
     for source in sources {
         if let Some(region) = &source.region {
             let at = Position::new(&source.path, 1);
@@ -136,6 +137,7 @@ pub(crate) fn read(
             return Err(SeedFileError::invalid(&Position::of_file(&source.path), problem));
         }
         if let Some(format) = deployed::recognize(&text) {
+            outside_templates.scan(&text);
             documents.push(Document::parse(source, &text, format)?);
         } else if source.path.extension().is_some_and(|extension| extension == "tf") {
             let problem =
@@ -146,6 +148,7 @@ pub(crate) fn read(
         } else if template::is_template(&text) {
             templates.push(TemplateSource { source, text: Some(text) });
         } else {
+            outside_templates.scan(&text);
             add_key_list(&mut description, source, &text, defaults).map_err(|error| {
                 if unknown_format::resembles_seed_file(&text) { error } else { unknown_format::error(&source.path) }
             })?;
@@ -163,7 +166,8 @@ pub(crate) fn read(
     let mut stack_files = StackFiles::read(defaults.policy.data.as_deref().filter(|_| has_stacks))?;
     if !templates.is_empty() {
         let home = (defaults.account, defaults.region);
-        let translated = template::translate(&templates, home, defaults.parameters, &mut stack_files);
+        let translated =
+            template::translate(&templates, home, defaults.parameters, &mut stack_files, &outside_templates);
         description.append(translated.map_err(|Problem { at, text, .. }| invalid_text(&at, text))?);
     } else if !defaults.parameters.is_empty()
         && let Some(first) = sources.first()

@@ -41,6 +41,7 @@ use self::resource::Evaluated;
 use self::stacks::{Loader, Resource, SamOwner, Stack};
 use crate::catalog::{LoadedStack, StackFormat};
 use crate::description::Description;
+use crate::mentioned_roles::MentionedRoles;
 use crate::position::Position;
 use crate::skip::{Harmless, Kept, Skip};
 use crate::stack_names::{Claim, StackFiles, default_name};
@@ -152,6 +153,7 @@ pub(crate) fn translate(
     (default_account, default_region): (AccountId, &Region),
     parameters: &[(String, String)],
     files: &mut StackFiles,
+    other_files: &MentionedRoles,
 ) -> Result<Description> {
     let overrides = Overrides::new(parameters);
     let mut report = Report::default();
@@ -161,7 +163,7 @@ pub(crate) fn translate(
     // An attempt stops at its first missing value, and `list_all` extends that error to all of them.
     let mut first_problem = None;
     let translation = loop {
-        let problem = match translate_stacks(&stacks, &overrides, default_region, report.clone()) {
+        let problem = match translate_stacks(&stacks, &overrides, default_region, other_files, report.clone()) {
             Ok(translation) => break translation,
             Err(problem) => missing::list_all(&Evaluator::new(&stacks, &overrides), problem),
         };
@@ -264,6 +266,7 @@ fn translate_stacks(
     stacks: &[Stack],
     overrides: &Overrides<'_>,
     default_region: &Region,
+    other_files: &MentionedRoles,
     mut report: Report,
 ) -> Result<Description> {
     let evaluator = Evaluator::new(stacks, overrides);
@@ -279,7 +282,7 @@ fn translate_stacks(
     // would not report that failure, so each gets a new evaluator.
     unread::note_gaps(&Evaluator::new(stacks, overrides), &mut report);
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
-    let permissions = Permissions { identities: &state, keys: &keys.wanted_keys };
+    let permissions = Permissions { identities: &state, keys: &keys.wanted_keys, other_files };
     custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &permissions, &mut report);
     consumers::note_data_copies(&Evaluator::new(stacks, overrides), &mut report);
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);

@@ -8,13 +8,15 @@
 use std::collections::BTreeSet;
 
 use keyrum_authz::{Element, RawPolicy, RawStatement};
-use keyrum_state::{PolicyArn, Role, State};
+use keyrum_state::{Identity, PolicyArn, Role, State};
 use keyrum_types::account_id_of;
 
 use super::functions::Scope;
+use super::node::TemplateNode;
 use super::policy::PLACEHOLDER_PREFIX;
 use super::stacks::Resource;
 use crate::description::WantedKey;
+use crate::mentioned_roles::MentionedRoles;
 
 /// The actions that can change a verdict, or that have something else act with other permissions.
 const CHANGES: &str = include_str!("changing_actions.txt");
@@ -31,12 +33,23 @@ const HARMLESS_POLICIES: [&str; 5] = [
 /// The actions that run a function.
 const INVOCATIONS: [&str; 3] = ["lambda:InvokeFunction", "states:StartExecution", "states:StartSyncExecution"];
 
+/// SAM's policy templates that run other code.
+const INVOKING_TEMPLATES: [&str; 5] = [
+    "AWSSecretsManagerRotationPolicy",
+    "EcsRunTaskPolicy",
+    "LambdaInvokePolicy",
+    "StepFunctionsExecutionPolicy",
+    "StepFunctionsExecutionPolicy_v2",
+];
+
 const STATE_MACHINE: &str = "AWS::StepFunctions::StateMachine";
 
 /// What the templates allow their roles.
 pub(super) struct Permissions<'a> {
     pub(super) identities: &'a State,
     pub(super) keys: &'a [WantedKey],
+    /// The roles that states and lists of keys name. Their policies are not loaded yet.
+    pub(super) other_files: &'a MentionedRoles,
 }
 
 /// Returns whether an SDK's call, in lowercase, may be one of the [`CHANGES`], or runs other code. SDKs and policies name
@@ -104,7 +117,7 @@ impl Permissions<'_> {
         true
     }
 
-    /// Returns the policies of a function's role, or `None` if one is unknown, or a key policy lets it change the key.
+    /// Returns the policies of a function's role, or `None` if they may not be all that it can do.
     fn policies_of(&self, scope: Scope<'_>, function: &Resource) -> Option<Vec<RawPolicy>> {
         let property = if function.kind == STATE_MACHINE { "RoleArn" } else { "Role" };
         let arn = match scope.text_property(function, property).ok()? {
@@ -113,10 +126,7 @@ impl Permissions<'_> {
         };
         let Role { policies, iam, .. } = self.identities.role(account_id_of(&arn)?, arn.rsplit('/').next()?)?;
 
-        let key_policies = self.keys.iter().filter_map(|key| key.policy.as_deref()).filter(|text| text.contains(&arn));
-        let admits =
-            |statement: RawStatement<'_>| statement.aws_principals().any(|it| it == arn) && allows_change(statement);
-        if key_policies.filter_map(RawPolicy::parse).any(|policy| policy.statements().any(admits)) {
+        if self.is_admitted_elsewhere(&arn) || may_invoke_through_sam(scope, function) {
             return None;
         }
 
@@ -131,4 +141,44 @@ impl Permissions<'_> {
         let inline = policies.values().map(|document| Some(document.text()));
         inline.chain(attached).map(|text| RawPolicy::parse(text?)).collect()
     }
+
+    /// Returns whether a key policy may let a role change a key, or a trust policy lets it become another role. Neither needs
+    /// a permission in the role's own policies.
+    fn is_admitted_elsewhere(&self, arn: &str) -> bool {
+        let mut key_policies = self.keys.iter().filter_map(|key| RawPolicy::parse(key.policy.as_deref()?));
+        let admits = |policy: RawPolicy| policy.statements().any(|it| allows_change(it) && may_apply_to(it, arn));
+        let trusts = |identity: &Identity| matches!(identity, Identity::Role(role) if self.identities.trust_policy_document(role).contains(&format!("{arn}\"")));
+        self.other_files.contains(arn)
+            || key_policies.any(admits)
+            || self.identities.identities().any(|record| trusts(&record.identity))
+    }
+}
+
+/// Returns whether a key policy's statement may apply to a role's own request.
+fn may_apply_to(statement: RawStatement<'_>, arn: &str) -> bool {
+    let is_public = statement.value(Element::Principal) == "*" || statement.aws_principals().any(|it| it == "*");
+    let excludes_role = |(operator, key, values): (&str, &str, Vec<String>)| {
+        let is_positive = ["StringEquals", "StringLike", "ArnEquals", "ArnLike"].contains(&operator);
+        let names_others = || values.iter().all(|it| it != arn && !it.contains(['*', '?', '$']));
+        is_positive
+            && (key.eq_ignore_ascii_case("kms:ViaService")
+                || key.eq_ignore_ascii_case("aws:PrincipalArn") && names_others())
+    };
+    statement.aws_principals().any(|it| it == arn) || is_public && !statement.conditions().any(excludes_role)
+}
+
+/// Returns whether SAM may let a function run other code, through permissions that Keyrum does not generate.
+fn may_invoke_through_sam(scope: Scope<'_>, function: &Resource) -> bool {
+    let Ok(policies) = scope.property(function, "Policies") else {
+        return true;
+    };
+    let is_invoking = |entry: &TemplateNode| INVOKING_TEMPLATES.iter().any(|name| entry.find(&[name]).is_some());
+    let is_own_connector = |resource: &Resource| {
+        let source = resource.node.find(&["Properties", "Source", "Id"]).and_then(|id| id.text().ok());
+        resource.kind == "AWS::Serverless::Connector" && source.is_none_or(|id| id == function.id)
+    };
+    policies.iter().flat_map(TemplateNode::one_or_many).any(is_invoking)
+        || function.node.find(&["Connectors"]).is_some()
+        || function.node.find(&["Properties", "EventInvokeConfig"]).is_some()
+        || scope.stack.resources.values().any(is_own_connector)
 }

@@ -62,6 +62,38 @@ fn unseen_code_is_judged_by_its_role() {
     assert_gap(&(with_key(admits) + &function("Fn", "") + &it("!GetAtt Fn.Arn")), true);
 }
 
+/// Catches unseen code that passes because its permission is not in its role's own statements.
+#[test]
+fn unseen_code_is_a_gap_if_others_admit_its_role() {
+    let it = "\n  It: {Type: Custom::Thing, Properties: {ServiceToken: !GetAtt Fn.Arn}}";
+    for (condition, is_gap) in [
+        ("StringEquals: {'kms:CallerAccount': !Ref AWS::AccountId}", true),
+        ("ArnEquals: {'aws:PrincipalArn': !GetAtt FnAccess.Arn}", true),
+        ("ArnEquals: {'aws:PrincipalArn': 'arn:aws:iam::111122223333:role/admin'}", false),
+        ("StringEquals: {'kms:ViaService': s3.us-east-1.amazonaws.com}", false),
+    ] {
+        let statement = "Effect: Allow, Action: 'kms:*', Resource: '*'";
+        let policy = format!(
+            "KeyPolicy: {{Statement: [{{{statement}, Principal: {{AWS: !Ref AWS::AccountId}}}}, \
+             {{{statement}, Principal: {{AWS: '*'}}, Condition: {{{condition}}}}}]}}"
+        );
+        assert_gap(&(with_key(&policy) + &function("Fn", "") + it), is_gap);
+    }
+
+    let trusting = "\n  Admin: {Type: AWS::IAM::Role, Properties: {AssumeRolePolicyDocument: {Statement: \
+                    {Effect: Allow, Action: 'sts:AssumeRole', Principal: {AWS: !GetAtt FnAccess.Arn}}}}}";
+    assert_gap(&(with_key("") + &function("Fn", "") + trusting + it), true);
+
+    let connector = "\n  Link: {Type: AWS::Serverless::Connector, Properties: {Source: {Id: Fn}}}";
+    for (policies, further, is_gap) in
+        [("[]", "", false), ("[LambdaInvokePolicy: {FunctionName: other}]", "", true), ("[]", connector, true)]
+    {
+        let sam = format!("\n  Fn: {{Type: AWS::Serverless::Function, Properties: {{Policies: {policies}}}}}");
+        let template = with_key("") + &sam + further + it;
+        assert_gap(&format!("Transform: AWS::Serverless-2016-10-31\n{template}"), is_gap);
+    }
+}
+
 /// Catches a resource that is skipped without a gap because a value is unknown, or that AWS would not deploy.
 #[test]
 fn unknown_and_undeployable_resources_are_gaps() {
