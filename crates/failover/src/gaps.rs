@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use keyrum_service::baseline::Baseline;
+use keyrum_service::open_doubts;
 use keyrum_state::{KeyRef, State};
 use keyrum_types::text::shell_quote;
 use keyrum_types::{Arn, Region};
@@ -168,7 +168,7 @@ impl<'g> KeyGaps<'g> {
 
 /// Returns the gap of the resources whose differences from their files may be edits that no start has applied.
 pub(crate) fn of_unapplied_edits(states: &[State]) -> Option<Gap> {
-    let resources = BTreeSet::from_iter(states.iter().flat_map(Baseline::doubts_in));
+    let resources = BTreeSet::from_iter(states.iter().flat_map(open_doubts));
     let first = resources.first()?.trim_prefix("declared ");
     let others = if resources.len() > 1 { format!(" and {} more", resources.len() - 1) } else { String::new() };
     let reason = format!(
@@ -258,6 +258,11 @@ pub(crate) fn diagnosis(gap: &Gap) -> Diagnosis {
             Cause::UnknownKey,
             "depends on a key or replica that Keyrum does not have",
             "Check a description that has it, such as an export of the account. Or confirm it",
+        ),
+        GapKind::KeySettings if gap.name == Gap::UNAPPLIED_EDITS => (
+            Cause::UnknownPolicy,
+            "may depend on edits that the cluster lacks",
+            "Otherwise, confirm that the cluster is as you want it",
         ),
         GapKind::KeySettings => (
             Cause::UnknownPolicy,

@@ -4,7 +4,7 @@
 //! Only one Region, the *home Region*, accepts changes to identities. Every change goes through the admin API of one of
 //! its nodes, and the home Region replicates the change to the other Regions.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use keyrum_control::admin_client::{AdminClient, AdminError};
@@ -215,12 +215,18 @@ impl IdentitiesFile {
         .await
     }
 
-    /// Returns where the file is. A link to the file itself is not followed, because a deployment may change its target.
+    /// Returns where the file is. No link is followed, because a deployment may change its target.
     fn location(&self) -> IdentityFileLocation {
-        let absolute = std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone());
-        let resolved = absolute.parent().and_then(|dir| Some(dir.canonicalize().ok()?.join(absolute.file_name()?)));
+        let mut path = PathBuf::new();
+        for part in std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone()).components() {
+            if part == Component::ParentDir {
+                path.pop();
+            } else {
+                path.push(part);
+            }
+        }
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        IdentityFileLocation { host: host.trim().to_owned(), path: resolved.unwrap_or(absolute).display().to_string() }
+        IdentityFileLocation { host: host.trim().to_owned(), path: path.display().to_string() }
     }
 
     async fn send(&self, node: AdminClient, request: &IdentityAction) -> Result<IdentityChange, AdminError> {

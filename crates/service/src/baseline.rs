@@ -195,7 +195,7 @@ impl Baseline {
     }
 
     /// Returns the resources that are in doubt.
-    pub fn doubts_in(state: &State) -> impl Iterator<Item = &str> {
+    pub(crate) fn doubts_in(state: &State) -> impl Iterator<Item = &str> {
         state.stacks().iter().filter_map(|entry| entry.arn.strip_prefix(DOUBT_PREFIX))
     }
 

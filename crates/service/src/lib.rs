@@ -43,7 +43,7 @@ pub use faults::propagation::{ChannelProgress, NextMessage, Propagation, Propaga
 pub use identities::{
     AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError, IdentityFileLocation,
     IdentityFileStart, IdentityReplication, IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan, check_identities,
-    declared_resource, is_issued_token, undeclared_role_of,
+    declared_resource, is_issued_token, open_doubts, undeclared_role_of,
 };
 pub use key_stores::backend::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 pub use keyrum_crypto::{AttestationError, AttestationRoots, EncryptionContext};

@@ -53,7 +53,7 @@ pub(crate) use credentials::{UnsealedAccessKey, caller_of_root, caller_of_sessio
 pub(crate) use ids::generate_access_key_id;
 pub use plan::{
     AccessKeyPlan, AccountPlan, IdentityFileLocation, IdentityFileStart, IdentityReport, RolePlan, UserPlan,
-    check_identities, declared_resource,
+    check_identities, declared_resource, open_doubts,
 };
 use reads::ABSENT_REVISION;
 pub(crate) use reads::IdentityReads;

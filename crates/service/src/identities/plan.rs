@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 
 pub use self::edits::declared_resource;
 pub use self::load::IdentityFileStart;
-pub use self::sources::IdentityFileLocation;
+pub use self::sources::{IdentityFileLocation, open_doubts};
 use super::{IdentityError, NewAccessKey};
 use crate::bulk_load::{PROPOSAL_BATCH_SIZE, empty_state};
 use crate::identities::IdentityManager;

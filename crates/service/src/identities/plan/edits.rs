@@ -29,12 +29,15 @@ pub(super) const DISABLED: &str = "disabled";
 /// The start of an access key's name in the baseline.
 pub(super) const KEY_PREFIX: &str = "declared access key ";
 
+/// The start of the resource of an account, user or role.
+pub(super) const DECLARED_PREFIX: &str = "declared ";
+
 /// Returns the name in the baseline of an identity that an identity file declares.
 pub fn declared_resource(name: &IdentityName) -> String {
     match name.lowercased() {
-        IdentityName::Account(account) => format!("declared {account}"),
-        IdentityName::User(account, name) => format!("declared {account}:user/{name}"),
-        IdentityName::Role(account, name) => format!("declared {account}:role/{name}"),
+        IdentityName::Account(account) => format!("{DECLARED_PREFIX}{account}"),
+        IdentityName::User(account, name) => format!("{DECLARED_PREFIX}{account}:user/{name}"),
+        IdentityName::Role(account, name) => format!("{DECLARED_PREFIX}{account}:role/{name}"),
         IdentityName::AccessKey(id) => format!("{KEY_PREFIX}{id}"),
         // A Terraform state's organization has this name too, so that either can take over from the other.
         IdentityName::Organization => "organization".to_owned(),

@@ -379,8 +379,7 @@ fn undeclared_notes(state: &State, defined: BTreeMap<String, Definition>) -> Vec
         let ids = identity.access_keys().iter().map(|key| &key.id);
         let is_undeclared = |id: &&String| {
             let key = key_resource(id);
-            let is_from_file = baseline.defines(&resource) && !is_generated_access_key_id(id);
-            baseline.is_undefined(&key) || is_from_file && !baseline.defines(&key)
+            baseline.is_undefined(&key) || !is_generated_access_key_id(id) && !baseline.defines(&key)
         };
         notes.extend(ids.filter(is_undeclared).map(|id| {
             format!(

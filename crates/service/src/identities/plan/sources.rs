@@ -4,14 +4,15 @@
 //! A file is known by its absolute path. A standalone node's is known by its name, because the directory differs between
 //! hosts. Each node's *copy* has a baseline of its own, which shows whether it has changed since that node's last start.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use keyrum_state::State;
+use keyrum_state::{Identity, State};
 use serde::{Deserialize, Serialize};
 
 use super::PlannedIdentity;
-use super::edits::{ACTIVE, KEY_PREFIX, declared_resource, key_resource};
+use super::edits::{ACTIVE, DECLARED_PREFIX, KEY_PREFIX, declared_resource, key_resource};
 use crate::baseline::{Baseline, DEFINITION, Definition, UpdateScope};
 use crate::identities::{IdentityError, IdentityManager};
 
@@ -61,6 +62,19 @@ pub(super) fn is_only_applied(baseline: &Baseline, source: &str) -> bool {
     source.starts_with(SOURCE_PREFIX) && baseline.earlier_sources(source).is_none()
 }
 
+/// Returns the resources of the identities and access keys that exist.
+fn existing_resources(state: &State) -> BTreeSet<String> {
+    let identities = || state.identities().map(|record| &record.identity);
+    let keys = identities().flat_map(Identity::access_keys).map(|key| key_resource(&key.id));
+    identities().map(|identity| declared_resource(&identity.name())).chain(keys).collect()
+}
+
+/// Returns the resources that are [in doubt](crate::baseline), without the declared identities that are gone.
+pub fn open_doubts(state: &State) -> Vec<&str> {
+    let existing = LazyCell::new(|| existing_resources(state));
+    Baseline::doubts_in(state).filter(|it| !it.starts_with(DECLARED_PREFIX) || existing.contains(*it)).collect()
+}
+
 /// Returns the sources that have had one of a plan's users, roles or access keys.
 fn sources_sharing(baseline: &Baseline, all: &[PlannedIdentity<'_>]) -> BTreeSet<String> {
     let members = all.iter().filter(|it| matches!(it, PlannedIdentity::User(..) | PlannedIdentity::Role(..)));
@@ -71,7 +85,7 @@ fn sources_sharing(baseline: &Baseline, all: &[PlannedIdentity<'_>]) -> BTreeSet
 
 impl IdentityManager {
     /// Begins the baseline of a file that overwrites its identities, so that a start removes what leaves the file later.
-    /// What another file has declared keeps its digests, or the next start with that file would undo the change.
+    /// What exists and is another start's keeps its digests, or the next start with that file would undo the change.
     pub(super) async fn begin_overwrite(
         &self,
         state: &State,
@@ -86,9 +100,9 @@ impl IdentityManager {
 
         let mut defined = self.definitions(all, &source);
         defined.extend(keys_of_unknown_source(state, all, &defined));
-        defined.retain(|resource, _| {
-            stored.earlier_sources(resource).is_none_or(|it| it == source || it == UNKNOWN_SOURCE)
-        });
+        let existing = existing_resources(state);
+        let is_of_other_start = |it: &str| it != source && it != UNKNOWN_SOURCE && !is_only_applied(&stored, it);
+        defined.retain(|it, _| !(existing.contains(it) && stored.earlier_sources(it).is_some_and(is_of_other_start)));
 
         // A start finishes an interrupted command, but creates no access key whose digests are stored.
         let keys = all.iter().flat_map(PlannedIdentity::access_keys).filter(|key| state.access_key(&key.id).is_none());
@@ -109,7 +123,7 @@ impl IdentityManager {
 pub(super) fn take_over_moved_files(baseline: &mut Baseline, all: &[PlannedIdentity<'_>], source: &str) {
     let name_of = |source: &str| Some(Path::new(source.strip_prefix(SOURCE_PREFIX)?).file_name()?.to_owned());
     let mut moved = sources_sharing(baseline, all);
-    moved.retain(|it| it != source && name_of(it) == name_of(source));
+    moved.retain(|it| it != source && name_of(it) == name_of(source) && !is_only_applied(baseline, it));
 
     let kept = baseline.undefined().filter(|(it, file)| moved.contains(*file) && !it.starts_with(KEY_PREFIX));
     for resource in Vec::from_iter(kept.map(|(resource, _)| resource.to_owned())) {

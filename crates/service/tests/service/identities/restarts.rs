@@ -1,7 +1,6 @@
 //! Tests what a start applies from an edited identity file.
 
-use keyrum_service::baseline::Baseline;
-use keyrum_service::{IdentityFileLocation, IdentityFileStart};
+use keyrum_service::{IdentityFileLocation, IdentityFileStart, open_doubts};
 use keyrum_state::{ControlPolicy, User};
 
 use super::*;
@@ -37,7 +36,7 @@ impl Fixture {
     }
 
     fn doubts(&self) -> usize {
-        Baseline::doubts_in(&self.service.group().state()).count()
+        open_doubts(&self.service.group().state()).len()
     }
 
     fn user(&self, name: &str) -> Option<User> {
@@ -129,6 +128,7 @@ async fn data_without_a_baseline_only_gets_one() {
     for _ in 0..2 {
         let report = fixture.start(&plan, with(FILE)).await;
         assert!(report.changed().is_empty() && report.notes[0].contains(ADA), "{:?}", report.notes);
+        assert!(report.notes[1].contains("bob"), "{:?}", report.notes);
     }
     plan[0].users[0].policies.clear();
     fixture.start(&plan, with(FILE)).await;
@@ -361,4 +361,54 @@ async fn a_start_after_a_log_loss_reports_the_file_as_postponed() {
 
     assert!(fixture.start(&edited_plan(), with(FILE)).await.is_postponed);
     assert_eq!(fixture.is_active(ADA), Some(true));
+}
+
+/// Catches a start that takes a file which was only applied for its own, moved one, and deletes its access keys.
+#[tokio::test(start_paused = true)]
+async fn an_applied_file_of_the_same_name_has_not_moved() {
+    let fixture = Fixture::new().await;
+    let mut own = plan();
+    own[0].roles.clear();
+    fixture.start(&own, with(FILE)).await;
+    let mut other = plan();
+    other[0].users = vec![user("eve", NEW_KEY)];
+    fixture.apply_file(&other, "/b/a.toml").await;
+
+    fixture.start(&plan(), with(FILE)).await;
+    assert_eq!(fixture.is_active(NEW_KEY), Some(true));
+    fixture.shutdown().await;
+}
+
+/// Catches a user that stays with the file that first had it: a draft's outlives its removal, and a start deletes one that
+/// another file has created anew.
+#[tokio::test(start_paused = true)]
+async fn an_applied_file_takes_over_drafts_and_deleted_users() {
+    let fixture = Fixture::new().await;
+    fixture.start(&plan(), with(FILE)).await;
+    fixture.apply_file(&extended_plan(), "/a/draft.toml").await;
+    fixture.apply_file(&extended_plan(), FILE).await;
+    fixture.start(&plan(), with(FILE)).await;
+    assert_eq!((fixture.user("eve"), fixture.is_active(NEW_KEY)), (None, None));
+
+    let (mut own, mut other) = (plan(), plan());
+    own[0].users.remove(0);
+    other[0].users.truncate(1);
+    fixture.apply_file(&own, FILE).await;
+    fixture.service.identities().delete_identity(&ada()).await.unwrap();
+    fixture.apply_file(&other, "/a/b.toml").await;
+    fixture.start(&own, with(FILE)).await;
+    assert_eq!(fixture.is_active(ADA), Some(true));
+    fixture.shutdown().await;
+}
+
+/// Catches a doubt that outlives its identity, so that nothing could end it.
+#[tokio::test(start_paused = true)]
+async fn a_deleted_identity_is_not_in_doubt() {
+    let fixture = Fixture::new().await;
+    fixture.apply(&extended_plan(), KEEP_EXISTING).await;
+    fixture.start(&plan(), with(FILE)).await;
+    assert_eq!(fixture.doubts(), 1);
+    fixture.service.identities().delete_identity(&ada()).await.unwrap();
+    assert_eq!(fixture.doubts(), 0);
+    fixture.shutdown().await;
 }
