@@ -12,6 +12,7 @@ use keyrum_runtime::lock;
 pub(crate) enum Stage {
     /// It gives way, but still sends heartbeats and serves reads.
     NoEntries,
+    /// It sends no heartbeats. Unless it also gives way, its earlier entries can still win back a follower of an older term.
     NoMessages,
 }
 

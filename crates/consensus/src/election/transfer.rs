@@ -6,10 +6,12 @@
 //! A leader that is removed from the group does not use this module. openraft chooses the voter with the longest log,
 //! which has just acknowledged the removal.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::future::pending;
 
 use keyrum_types::{LogIndex, NodeId};
+use openraft::LogIndexOptionExt;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::TypeConfigExt;
@@ -37,8 +39,8 @@ struct Candidate {
     node: NodeId,
     /// When the leader sent the newest heartbeat that the node has acknowledged.
     heartbeat_sent_at: RaftInstant,
-    /// Whether the node has every entry that the leader had when the transfer started.
-    is_caught_up: bool,
+    /// How many of the entries that the leader had when the transfer started the node lacks.
+    missing_entries: u64,
 }
 
 impl Candidate {
@@ -46,7 +48,8 @@ impl Candidate {
     fn of(node: NodeId, metrics: &RaftMetrics<TypeConfig>, transfer: &Transfer) -> Option<Self> {
         let heartbeat_sent_at = **metrics.heartbeat.as_ref()?.get(&node)?.as_ref()?;
         let replicated_index = metrics.replication.as_ref()?.get(&node)?.map(|id| id.index);
-        Some(Self { node, heartbeat_sent_at, is_caught_up: replicated_index >= transfer.last_log_index })
+        let missing_entries = transfer.last_log_index.next_index().saturating_sub(replicated_index.next_index());
+        Some(Self { node, heartbeat_sent_at, missing_entries })
     }
 }
 
@@ -54,13 +57,15 @@ impl Candidate {
 ///
 /// A candidate is *ready* if it has caught up, and has acknowledged a heartbeat that was sent since `started`. The log
 /// alone is not enough, because a follower that is down can have the longest one. Once `is_late`, any candidate is
-/// better than none. Ready candidates rank first. The newest heartbeat, and then the highest ID, breaks a tie.
+/// better than none. Ready candidates rank first. Then come those that are running, by their logs. The newest
+/// heartbeat, and then the highest ID, breaks a tie.
 fn choose_successor(candidates: &[Candidate], started: RaftInstant, is_late: bool) -> Option<NodeId> {
-    let is_ready = |candidate: &Candidate| candidate.is_caught_up && candidate.heartbeat_sent_at >= started;
+    let is_running = |candidate: &Candidate| candidate.heartbeat_sent_at >= started;
+    let is_ready = |candidate: &Candidate| candidate.missing_entries == 0 && is_running(candidate);
     candidates
         .iter()
         .filter(|candidate| is_late || is_ready(candidate))
-        .max_by_key(|candidate| (is_ready(candidate), candidate.heartbeat_sent_at, candidate.node))
+        .max_by_key(|it| (is_running(it).then_some(Reverse(it.missing_entries)), it.heartbeat_sent_at, it.node))
         .map(|candidate| candidate.node)
 }
 
@@ -148,16 +153,17 @@ mod tests {
         let earlier = TypeConfig::now();
         let started = earlier + Duration::from_millis(1);
         let later = started + Duration::from_millis(1);
-        let ready = Candidate { node: 2, heartbeat_sent_at: started, is_caught_up: true };
+        let ready = Candidate { node: 2, heartbeat_sent_at: started, missing_entries: 0 };
         let also_ready = Candidate { node: 3, ..ready };
-        let lagging = Candidate { node: 4, heartbeat_sent_at: later, is_caught_up: false };
-        let dead = Candidate { node: 5, heartbeat_sent_at: earlier, is_caught_up: true };
+        let lagging = Candidate { node: 4, heartbeat_sent_at: later, missing_entries: 9 };
+        let dead = Candidate { node: 5, heartbeat_sent_at: earlier, missing_entries: 0 };
 
         // The candidates, the successor before the deadline, and the successor after it.
         for (candidates, in_time, late) in [
             (&[dead, ready, lagging][..], Some(ready.node), Some(ready.node)),
             (&[also_ready, ready], Some(also_ready.node), Some(also_ready.node)),
             (&[lagging, dead], None, Some(lagging.node)),
+            (&[lagging, Candidate { missing_entries: 1, ..ready }], None, Some(ready.node)),
             (&[dead], None, Some(dead.node)),
             (&[], None, None),
         ] {

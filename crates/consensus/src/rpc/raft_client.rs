@@ -192,7 +192,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let term = rpc.vote.leader_id.term;
         let blocking_stage = if self.purpose == Purpose::Heartbeat { Stage::NoMessages } else { Stage::NoEntries };
-        if self.directory.silence.stages(term).last() >= Some(&blocking_stage) {
+        if self.directory.silence.stages(term).contains(&blocking_stage) {
             return Err(unreachable_error("this leader is silent, so that another can be elected").into());
         }
 
