@@ -93,7 +93,7 @@ impl Swarm {
             Focus::Situation(Situation::Deployments) => {
                 swarm.set_text("disaster", &Disaster::RegionRemoval.to_string())
             }
-            Focus::Conformance(_) => swarm.text += "conformance = true\n",
+            Focus::Conformance(_) | Focus::GivingWay(_) => swarm.text += "conformance = true\n",
             _ => {}
         }
 
@@ -103,7 +103,7 @@ impl Swarm {
         // The reference model writes so much that more frequent snapshots would take most of its time. Its lagging follower
         // needs a snapshot only if the log is short.
         let snapshot_every = match focus {
-            Focus::Conformance(_) if cluster.nodes > 1 => 100,
+            _ if focus.is_conformance() && cluster.nodes > 1 => 100,
             Focus::Conformance(_) => rng.pick(&[100, 10_000, 10_000]),
             _ => rng.pick(&[10, 30, 100, 10_000, 10_000]),
         };
@@ -138,7 +138,7 @@ impl Swarm {
             self.set("segment_bytes", SMALL_LOG_BYTES);
         }
         // The manual's limits hold for real batches and caches. A simulated slow disk also delays each read of the log.
-        if let Focus::Slowness(_) = focus {
+        if let Focus::Slowness(_) | Focus::GivingWay(_) = focus {
             self.set("log_cache_bytes", REAL_LOG_CACHE_BYTES);
             return;
         }

@@ -110,6 +110,8 @@ fn describe(fault: &FaultPlan) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FaultAction {
     Inject,
+    /// Injects a fault whose event has occurred some time before.
+    InjectTriggered,
     Clear,
 }
 
@@ -228,7 +230,9 @@ impl Run {
             let fault = self.plan[number].clone();
             match (action, fault.when) {
                 // The run continues if a fault cannot be injected. `inject_fault` says what remains of that fault.
-                (FaultAction::Inject, None) => drop(self.inject_fault(number, &fault)),
+                (FaultAction::Inject, None) | (FaultAction::InjectTriggered, _) => {
+                    drop(self.inject_fault(number, &fault))
+                }
                 // A fault with a `when` is only armed now, and begins once that event occurs.
                 (FaultAction::Inject, Some(event)) => self.arm(number, event),
                 (FaultAction::Clear, _) => self.clear_fault(number),
@@ -293,10 +297,7 @@ impl Run {
         self.faults_until_ms = self.faults_until_ms.min(self.time.ms());
         self.end_liveness_phase();
         self.schedule.clear();
-        let active: Vec<usize> = self.active_faults().map(|(number, _)| number).collect();
-        for number in active {
-            self.clear_fault(number);
-        }
+        self.clear_active_faults();
         // This comes last, because clearing a partition can arm it again.
         self.armed.clear();
 

@@ -44,9 +44,11 @@ pub enum Event {
     NodeRestarted,
     /// A leader has applied an entry after which a deletion, an expiry or an automatic rotation is due.
     WorkDue,
+    /// A leader that cannot commit has stopped sending entries, so that the other nodes can replace it.
+    LeaderGivesWay,
 }
 
-const NAMES: [(Event, &str); 13] = [
+const NAMES: [(Event, &str); 14] = [
     (Event::VoteWon, "vote-won"),
     (Event::LearnerAdded, "learner-added"),
     (Event::MembershipChange, "membership-change"),
@@ -60,6 +62,7 @@ const NAMES: [(Event, &str); 13] = [
     (Event::VoteCast, "vote-cast"),
     (Event::NodeRestarted, "node-restarted"),
     (Event::WorkDue, "work-due"),
+    (Event::LeaderGivesWay, "leader-gives-way"),
 ];
 
 impl Event {
@@ -85,6 +88,7 @@ impl Event {
                 | Self::VoteCast
                 | Self::NodeRestarted
                 | Self::WorkDue
+                | Self::LeaderGivesWay
         )
     }
 

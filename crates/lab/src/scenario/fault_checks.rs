@@ -75,13 +75,22 @@ impl Scenario {
         }
     }
 
-    /// Checks the event that a fault waits for, if any.
+    /// Checks when a fault begins, and what ends then.
     fn check_trigger(&self, fault: &FaultPlan, execution_mode: ExecutionMode) -> Result<(), String> {
         if let Some(event) = fault.when {
             event.check(execution_mode, &self.topology)?;
             if fault.kind == FaultKind::CertificatesEnd {
                 return Err("certificates expire at a fixed time, so this fault does not accept `when`".to_owned());
             }
+        }
+
+        if fault.when.is_none() && !fault.when_after.is_zero() {
+            return Err("`when_after` counts from an event; add `when`, or raise `at` instead".to_owned());
+        }
+        if fault.heals && execution_mode != ExecutionMode::Simulation {
+            return Err(
+                "only a simulation supports `heals`; give the other faults a `for`, or use `keyrum lab sim`".to_owned()
+            );
         }
 
         if let Some(region) = &fault.when_in {
@@ -180,7 +189,7 @@ impl Scenario {
         }
 
         let run_duration = Duration::from_secs_f64(self.minutes() * 60.0);
-        let ends_at = fault.at + fault.lasts.unwrap_or_default();
+        let ends_at = fault.at + fault.when_after + fault.lasts.unwrap_or_default();
         if ends_at >= run_duration && self.script.is_none() {
             return Err(format!(
                 "this fault ends {} s after the clients start, but the run lasts only {} s; make \

@@ -61,6 +61,8 @@ impl FaultPlan {
             lasts: options.lasts.or(for_ms.map(Duration::from_millis)),
             when: options.when,
             when_in: options.when_in.clone(),
+            when_after: Duration::ZERO,
+            heals: false,
             targets,
             is_rule,
             action,

@@ -44,6 +44,10 @@ pub struct FaultPlan {
     /// The Region in which that event must occur, or [`ANY_REGION`](super::ANY_REGION). Without it, the event must
     /// occur in the Region of the targets, if they name one.
     pub when_in: Option<String>,
+    /// How long after that event the fault begins.
+    pub when_after: Duration,
+    /// Whether all active faults end when this one begins.
+    pub heals: bool,
     /// The Region and the nodes that the fault affects.
     pub targets: Targets,
     /// Whether the fault also covers real nodes that are down, restart or join.

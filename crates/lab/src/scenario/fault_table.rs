@@ -37,8 +37,8 @@ use crate::formatting::compact_duration;
 use crate::node_choice::NodeSetting;
 
 /// A fault that is injected at a fixed time or on an event. A run is inconclusive unless each of these faults had an
-/// effect. Write `inject` and `at`, and optionally `for`, `when`, `when_in` and `random`. The other fields are a
-/// second way to write `inject`.
+/// effect. Write `inject` and `at`, and optionally `for`, `when`, `when_in`, `when_after`, `heals` and
+/// `random`. The other fields are a second way to write `inject`.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a [[fault]] table")]
 pub(super) struct FaultTable {
@@ -72,6 +72,12 @@ pub(super) struct FaultTable {
     /// The Region in which the event of `when` must occur, or `"any"`. Default: the Region that the fault names.
     #[serde(default)]
     pub(super) when_in: Option<String>,
+    /// How long after the event of `when` the fault begins. Default: at once.
+    #[serde(default, deserialize_with = "some_time")]
+    pub(super) when_after: Option<Duration>,
+    /// If `true`, all active faults end when this one begins. Only simulations support it.
+    #[serde(default)]
+    pub(super) heals: bool,
     /// If `true`, the fault counts as a random one: it may have no effect, and a simulated partition drops its traffic
     /// instead of holding it.
     #[serde(default)]

@@ -58,6 +58,8 @@ impl FaultTable {
             lasts: self.lasts,
             when: self.when,
             when_in: self.when_in.clone(),
+            when_after: self.when_after,
+            heals: self.heals,
             origin: self.origin,
             ..Self::default()
         };
@@ -86,6 +88,8 @@ impl FaultTable {
 
         let mut parsed = ParsedFault::from_words(&words, self.origin)?;
         parsed.plan.at = self.at;
+        parsed.plan.when_after = self.when_after.unwrap_or_default();
+        parsed.plan.heals = self.heals;
         Ok(parsed)
     }
 }

@@ -163,7 +163,7 @@ impl Override {
         value: &DeValue<'i>,
         first_region: &str,
     ) -> Result<(), String> {
-        let is_own_field = ["inject", "at", "for", "when", "when_in", "random"].contains(&field);
+        let is_own_field = ["inject", "at", "for", "when", "when_in", "when_after", "heals", "random"].contains(&field);
         if let Some(inject) = table.get("inject").and_then(|inject| inject.get_ref().as_str()) {
             let text = match value {
                 DeValue::String(text) => text.to_string(),

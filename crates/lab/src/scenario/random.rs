@@ -20,7 +20,7 @@ pub struct Random {
     per_minute: Spanned<f64>,
     /// The events that trigger additional random faults. The lab also injects the crashes, partitions and membership
     /// changes that cause Raft events. `keyrum lab run` ignores `"all"` and rejects a list. `"all"` omits
-    /// `vote-cast`, `node-restarted` and `work-due`.
+    /// `vote-cast`, `node-restarted`, `work-due` and `leader-gives-way`.
     #[serde(default)]
     events: Option<Spanned<RandomEvents>>,
     /// The mean number of event-triggered faults per minute in each Region, above 0 and at most 600. This field
@@ -83,7 +83,9 @@ impl Random {
             None => Vec::new(),
             Some(RandomEvents::Some(events)) => events.clone(),
             Some(RandomEvents::All(AllKinds::All)) => Event::all()
-                .filter(|event| !matches!(event, Event::VoteCast | Event::NodeRestarted | Event::WorkDue))
+                .filter(|event| {
+                    !matches!(event, Event::VoteCast | Event::NodeRestarted | Event::WorkDue | Event::LeaderGivesWay)
+                })
                 .filter(|event| event.check(ExecutionMode::Simulation, topology).is_ok())
                 .collect(),
         }

@@ -37,6 +37,8 @@ pub struct NodeProgress {
     pub may_reach: BTreeSet<NodeId>,
     /// Whether the node considers itself the leader.
     pub is_leader: bool,
+    /// Whether it rejects writes, because it waits for the other nodes to replace it.
+    pub is_giving_way: bool,
     /// The last index in the node's log.
     pub last_log: Option<LogIndex>,
     /// The last index that the node knows to be committed.
@@ -65,8 +67,9 @@ impl ServedCheck {
     pub fn observe(&mut self, now_ms: u64, nodes: &BTreeMap<NodeId, NodeProgress>) -> Result<(), Finding> {
         let is_quorum = |node_ids: &BTreeSet<NodeId>| node_ids.len() > nodes.len() / 2;
         let serves = |node: &NodeProgress| {
-            // A leader commits if its commit index has advanced, or if it has nothing left to commit.
-            let commits = node.committed > self.committed || node.committed == node.last_log;
+            // A leader commits if its commit index has advanced, or if it has nothing left to commit. Neither helps
+            // while it rejects new writes.
+            let commits = !node.is_giving_way && (node.committed > self.committed || node.committed == node.last_log);
             // Nothing bounds the progress of a leader that has only unreliable links to its quorum.
             node.is_leader && is_quorum(&node.may_reach) && (commits || !is_quorum(&node.reaches))
         };
@@ -201,6 +204,16 @@ mod tests {
         // The commit index now stays at 3, while the log keeps growing.
         assert_eq!(check.observe(4 * UNSERVED_MS_MAX, &state(3, 4)), Ok(()));
         assert!(check.observe(5 * UNSERVED_MS_MAX + 1, &state(3, 9)).is_err());
+    }
+
+    /// Catches a leader that counts as serving because it has nothing to commit, although that is because it rejects writes.
+    #[test]
+    fn a_leader_that_gives_way_does_not_serve() {
+        let mut nodes = partitioned(3);
+        nodes.get_mut(&3).unwrap().is_giving_way = true;
+        let mut check = ServedCheck::default();
+        assert_eq!(check.observe(0, &nodes), Ok(()));
+        assert!(check.observe(limit_ms(0) + 1, &nodes).is_err());
     }
 
     /// Catches a slow node that suspends the check, and a limit that shrinks when the node recovers during an election.

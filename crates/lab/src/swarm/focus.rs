@@ -16,6 +16,8 @@ pub(super) enum Focus {
     Contention,
     /// The comparisons with reference models after a short time with faults, on this many Regions and nodes in each.
     Conformance((usize, NodeId)),
+    /// A leader gives way, and its slow fault ends at this stage just as other nodes fail. The reference models follow.
+    GivingWay(Stage),
     /// Outages that last longer than a write may take, so that its outcome is unknown.
     Outages,
     /// An operator's procedure, after a short time with faults.
@@ -32,6 +34,23 @@ pub(super) enum Focus {
     /// Slow faults that last for a whole liveness phase.
     Slowness(Slowness),
 }
+
+/// How far a leader has got with giving way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Its commits are late, and it may be looking for another quorum.
+    Probing,
+    /// It has just stopped sending entries.
+    Decided,
+    /// Its last entries arrive, and its heartbeats stop.
+    FallingSilent,
+    /// The others hold an election, or have a new leader while it still abstains.
+    Abstaining,
+}
+
+/// These take turns.
+const STAGES: [Stage; 5] =
+    [Stage::Decided, Stage::Abstaining, Stage::FallingSilent, Stage::Probing, Stage::FallingSilent];
 
 /// Which part of a Region is slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,11 +149,15 @@ fn turn_among(slots: &[u64], seed: u64) -> Option<u64> {
 
 impl Focus {
     pub(super) fn is_conformance(self) -> bool {
-        matches!(self, Self::Conformance(_))
+        matches!(self, Self::Conformance(_) | Self::GivingWay(_))
     }
 
     pub(super) fn of(seed: u64) -> Self {
         if let Some(turn) = turn_among(&MODEL_SLOTS, seed) {
+            // Half of the models on one Region follow a leader that gives way, instead of a few short faults.
+            if turn.is_multiple_of(4) {
+                return Self::GivingWay(STAGES[turn as usize / 4 % STAGES.len()]);
+            }
             return Self::Conformance(MODEL_CLUSTERS[turn as usize % MODEL_CLUSTERS.len()]);
         }
         match seed % PERIOD {
@@ -165,6 +188,7 @@ impl Focus {
         let (regions, nodes) = match self {
             Self::Faults(in_turn) => return draw_cluster_for(rng, in_turn),
             Self::Conformance(in_turn) => in_turn,
+            Self::GivingWay(_) => rng.pick(&[(1, 3), (1, 3), (1, 3), (1, 5)]),
             Self::Outages => rng.pick(&[(1, 3), (2, 2), (2, 2)]),
             Self::Situation(Situation::HalfConnectedLeader) => (1, 5),
             Self::Situation(Situation::Detours | Situation::Deployments) => (3, 1),

@@ -92,6 +92,7 @@ impl Schedule {
         match focus {
             Focus::Faults(in_turn) => has_liveness_phase = schedule.add_pattern(in_turn),
             Focus::Contention => schedule.add_lagging_nodes(),
+            Focus::GivingWay(stage) => schedule.add_loss_while_giving_way(stage),
             Focus::Procedure(_) | Focus::Conformance(_) => schedule.add_prelude(),
             Focus::Outages => schedule.add_outages(),
             Focus::Upgrade { restarts_before, has_straggler: true } => {
@@ -103,7 +104,7 @@ impl Schedule {
             Focus::Situation(situation) => schedule.add_situation(situation),
             Focus::Slowness(slowness) => schedule.add_slowness(slowness),
         }
-        if !matches!(focus, Focus::ForgetfulDisk | Focus::Conformance(_) | Focus::Slowness(_)) {
+        if !matches!(focus, Focus::ForgetfulDisk | Focus::Slowness(_)) && !focus.is_conformance() {
             schedule.add_companions(workloads);
         }
         if has_liveness_phase {
@@ -266,9 +267,10 @@ impl Schedule {
 
     fn add_triggered(&mut self) {
         let is_raft = !self.cluster.is_multi_region();
-        // A fault waits for due work only as a companion of the workloads that schedule some.
-        let mut events =
-            Vec::from_iter(Event::all().filter(|event| event.is_raft() == is_raft && *event != Event::WorkDue));
+        // A fault waits for due work only as a companion of the workloads that schedule some, and a leader gives way
+        // only under slow faults.
+        let is_common = |event: &Event| !matches!(event, Event::WorkDue | Event::LeaderGivesWay);
+        let mut events = Vec::from_iter(Event::all().filter(|event| event.is_raft() == is_raft && is_common(event)));
         // Other patterns hit elections and restarts too, but rarely a change of voters.
         events.extend([Event::MembershipChange; 2].iter().filter(|_| is_raft));
         let event = self.rng.pick(&events);

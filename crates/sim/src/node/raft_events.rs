@@ -20,6 +20,7 @@ pub(crate) struct RaftEvents {
     is_leader: bool,
     /// Whether the node leads, and scheduled work is due.
     has_due_work: bool,
+    is_giving_way: bool,
     /// The number of snapshots that the node has begun to receive.
     snapshots_begun: u64,
     /// The Raft group's nodes. `None` unless this node is the leader and a membership change is in progress.
@@ -49,6 +50,7 @@ impl RaftEvents {
             ballot: Some(ballot),
             is_leader,
             has_due_work: is_leader && due_work::is_due(&group.state()),
+            is_giving_way: is_leader && group.is_giving_way(),
             snapshots_begun: group.snapshots_begun(),
             members: status_during_change.map(|status| Members { voters: status.voters, learners: status.learners }),
         };
@@ -68,6 +70,9 @@ impl RaftEvents {
         }
         if now.has_due_work && !self.has_due_work {
             events.push(Event::WorkDue);
+        }
+        if now.is_giving_way && !self.is_giving_way {
+            events.push(Event::LeaderGivesWay);
         }
         if now.snapshots_begun > self.snapshots_begun {
             events.push(Event::SnapshotInstall);

@@ -153,6 +153,10 @@ impl Run {
             self.recording.record_skipped_fault(fault_number, fault.window(from_us), reason);
         })?;
 
+        if fault.heals {
+            self.clear_active_faults();
+        }
+
         // From here on, `fault` has node IDs in place of targets such as "leader".
         let fault = injected.fault.clone();
         let region = injected.region;
@@ -369,6 +373,12 @@ impl Run {
         if !matches!(opened, Err(StoreError::Locked { .. })) {
             let message = format!("a second process was able to start on the data directory of node {node}");
             self.findings.push(Finding::new(RUN, message));
+        }
+    }
+
+    pub(super) fn clear_active_faults(&mut self) {
+        for number in Vec::from_iter(self.active_faults().map(|(number, _)| number)) {
+            self.clear_fault(number);
         }
     }
 

@@ -68,6 +68,7 @@ fn progress_of(situation: &Situation, member: NodeId, hung_for_ms: u64) -> NodeP
     // the `served` check requires another one.
     let mut progress = NodeProgress {
         is_leader: node.status.role == Role::Leader && hung_for_ms <= HUNG_LEADER_MS_MAX,
+        is_giving_way: node.is_giving_way,
         last_log: node.status.last_log,
         committed: node.status.committed,
         ..NodeProgress::default()

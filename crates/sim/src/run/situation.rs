@@ -48,6 +48,8 @@ pub(super) struct Situation {
 /// The facts about a running node.
 pub(super) struct NodeFacts {
     pub(super) status: NodeStatus,
+    /// Whether it leads, but rejects writes until the others have replaced it.
+    pub(super) is_giving_way: bool,
     /// Whether its disk is neither failing nor damaged. It may be slow.
     pub(super) has_working_disk: bool,
     /// Whether its disk also does not hang.
@@ -145,6 +147,7 @@ impl Run {
 
         NodeFacts {
             status,
+            is_giving_way: group.is_giving_way(),
             has_working_disk: self.has_working_disk(node),
             has_responsive_disk: self.has_working_disk(node) && !machine.disk_latency.is_hung(),
             disk_ms: machine.disk_latency.ms.load(Ordering::Relaxed),

@@ -16,8 +16,8 @@ use keyrum_lab::scenario::{ANY_REGION, Event, FaultPlan, Origin};
 use keyrum_lab::state_checks::Finding;
 use keyrum_types::NodeId;
 
-use super::Run;
 use super::script::AwaitedEvent;
+use super::{FaultAction, Run};
 use crate::cluster::NodeLocation;
 
 /// An event and where it happened.
@@ -115,7 +115,8 @@ impl Run {
         for number in std::mem::take(&mut self.armed) {
             let planned = &self.plan[number];
             // `inject_fault` clears an instantaneous fault after 1 ms.
-            let until_ms = self.time.ms() + planned.lasts.map_or(1, millis);
+            let from_ms = self.time.ms() + millis(planned.when_after);
+            let until_ms = from_ms + planned.lasts.map_or(1, millis);
             if until_ms >= self.faults_until_ms {
                 self.trace.line("fault", format_args!("#{number} has no time left to fire"));
                 continue;
@@ -137,8 +138,13 @@ impl Run {
             if !self.recording.has_fault(number) {
                 *self.metrics.triggers_fired.entry(cause.event.name().into()).or_default() += 1;
             }
-            // Ignore the error, because the fault's record has the reason for skipping it.
-            drop(self.inject_fault(number, &fault));
+            if fault.when_after.is_zero() {
+                // Ignore the error, because the fault's record has the reason for skipping it.
+                drop(self.inject_fault(number, &fault));
+            } else {
+                self.plan[number] = fault;
+                self.schedule.insert((from_ms, number, FaultAction::InjectTriggered));
+            }
         }
     }
 

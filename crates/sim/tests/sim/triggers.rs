@@ -32,6 +32,19 @@ fn raft_events_trigger_faults_on_their_node() {
     }
 }
 
+/// Catches a fault that ignores its delay, forgets the node of its event meanwhile, or leaves the other faults in place.
+#[test]
+fn a_fault_can_follow_its_event_later_and_heal_the_others() {
+    let faults = ["isolate 2s 10s", "crash 2s 1s when = 'vote-won', when_after = '500ms', heals = true"];
+    let file = scenario("later", ONE_REGION, MINUTES, &faults);
+    let (_, trace) = Run::from_scenario(SEED, &file).pass();
+
+    let (won_at, node) = trace.find("#1 is triggered by vote-won on us-east-1/")[0];
+    let crashed_at = trace.find(&format!("node-{node}    crashes"))[0].0;
+    assert_eq!(((crashed_at - won_at) * 1_000.0).round(), 500.0);
+    assert_eq!(trace.find("#0 is over")[0].0, crashed_at);
+}
+
 /// Catches steps of UpdatePrimaryRegion that are missed, confused or attributed to the wrong Region.
 #[test]
 fn each_step_of_a_primary_move_triggers_a_fault() {

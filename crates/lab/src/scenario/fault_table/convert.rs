@@ -14,7 +14,7 @@ use keyrum_endpoint::api_faults::ApiFaultEffect;
 use keyrum_peers::faults::PartitionShape;
 
 use super::{FaultTable, Syntax, Unsynced};
-use crate::formatting::millis;
+use crate::formatting::{compact_duration, millis};
 use crate::scenario::effect::{ClockChange, DiskChange, FileDamage, LinkChange, NodeChange, RegionChange, StopMode};
 use crate::scenario::fault_names::CUT;
 use crate::scenario::fault_plan::{Action, Answer, NodeOrder, Traffic, Word};
@@ -31,6 +31,8 @@ impl FaultTable {
             lasts: self.lasts,
             when: self.when,
             when_in: self.when_in.clone(),
+            when_after: self.when_after.unwrap_or_default(),
+            heals: self.heals,
             targets: self.targets(),
             is_rule: false,
             action: self.action(),
@@ -171,6 +173,10 @@ impl FaultTable {
         }
         words.extend(self.when.map(|event| setting_word("when", event.name())));
         words.extend(self.when_in.as_deref().map(|region| setting_word("when_in", region)));
+        words.extend(self.when_after.map(|delay| setting_word("when_after", &compact_duration(delay))));
+        if self.heals {
+            words.push(setting_word("heals", "true"));
+        }
         words
     }
 }

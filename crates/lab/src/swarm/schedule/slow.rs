@@ -2,11 +2,11 @@
 
 use super::{FROM_MS, Schedule};
 use crate::scenario::FaultKind::{self, *};
-use crate::scenario::NodeChoice;
+use crate::scenario::{Event, NodeChoice};
 use crate::state_checks::progress::Delays;
-use crate::state_checks::{delivery, log_bytes};
-use crate::swarm::fault::Fault;
-use crate::swarm::focus::Slowness;
+use crate::state_checks::{delivery, log_bytes, served};
+use crate::swarm::fault::{Fault, long_tail};
+use crate::swarm::focus::{Slowness, Stage};
 
 /// The longest one-way delay and the slowest sync with which every write must succeed, under the default timeouts.
 const DELAY_MS_MAX: u64 = 300;
@@ -33,6 +33,42 @@ impl Schedule {
         };
         self.pattern = format!("{pattern}, with a liveness phase from {FROM_MS} ms");
         self.hold_in_place(phase.faults, FROM_MS, phase.limit_ms + MARGIN_MS, phase.write_bytes);
+    }
+
+    /// Makes a leader give way. At one stage of that, its slow faults end, and as many nodes fail as the Region tolerates.
+    /// They stay away for longer than `served` lets the others go without a leader.
+    pub(super) fn add_loss_while_giving_way(&mut self, stage: Stage) {
+        let Phase { faults, limit_ms, write_bytes } = self.slow_commits();
+        let away_ms = served::limit_ms(0) + 1_000;
+        self.pattern = format!("loss while giving way, with a liveness phase from {FROM_MS} ms");
+        self.hold_in_place(faults, FROM_MS, limit_ms + away_ms, write_bytes);
+
+        // The simulator cannot pause a process, and a stall is the closest fault.
+        let kind = self.rng.pick(&[Crash, Stall]);
+        let mut victims = self.cluster.roles().split_off(1);
+        victims.sort_by_cached_key(|_| self.rng.number());
+        victims.truncate(victims.len() / 2);
+        // By now, `leader` may name the successor. It comes last, because its crash changes the meaning of the other roles.
+        if stage == Stage::Abstaining && self.rng.percent(50) {
+            victims.pop();
+            victims.push(NodeChoice::Leader);
+        }
+
+        let after_ms = match stage {
+            Stage::Probing => self.rng.between(14_000, 22_000),
+            Stage::Decided => 0,
+            Stage::FallingSilent => long_tail(&mut self.rng, 200).min(4_000),
+            Stage::Abstaining => self.rng.between(3_000, 9_000),
+        };
+        for (nth, victim) in victims.into_iter().enumerate() {
+            let loss = self.slow_fault(kind, victim).with("heals", nth == 0).lasting(away_ms);
+            if stage == Stage::Probing {
+                self.add(FROM_MS + after_ms, loss);
+            } else {
+                let loss = loss.with("when", Event::LeaderGivesWay.name()).with("when_after", format!("{after_ms}ms"));
+                self.add(FROM_MS, loss);
+            }
+        }
     }
 
     /// Draws a fault of any strength on a node of the first Region. It spares the clients.
