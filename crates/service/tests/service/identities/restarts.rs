@@ -356,7 +356,7 @@ async fn the_digest_of_a_secret_depends_on_the_domain_key() {
 async fn a_start_after_a_log_loss_reports_the_file_as_postponed() {
     let fixture = Fixture::new().await;
     assert!(!fixture.start(&plan(), with(FILE)).await.is_postponed);
-    let loss = keyrum_state::RecoveryStep::RecordLogLoss(["eu-west-1".parse().unwrap()].into());
+    let loss = keyrum_state::recovery::RecoveryStep::RecordLogLoss(["eu-west-1".parse().unwrap()].into());
     fixture.service.replication().recover(loss).await.unwrap();
 
     assert!(fixture.start(&edited_plan(), with(FILE)).await.is_postponed);
