@@ -166,8 +166,8 @@ pub(crate) fn read(
     let mut stack_files = StackFiles::read(defaults.policy.data.as_deref().filter(|_| has_stacks))?;
     if !templates.is_empty() {
         let home = (defaults.account, defaults.region);
-        let translated =
-            template::translate(&templates, home, defaults.parameters, &mut stack_files, &outside_templates);
+        let is_named = |arn: &str| outside_templates.contains(arn);
+        let translated = template::translate(&templates, home, defaults.parameters, &mut stack_files, &is_named);
         description.append(translated.map_err(|Problem { at, text, .. }| invalid_text(&at, text))?);
     } else if !defaults.parameters.is_empty()
         && let Some(first) = sources.first()

@@ -41,7 +41,6 @@ use self::resource::Evaluated;
 use self::stacks::{Loader, Resource, SamOwner, Stack};
 use crate::catalog::{LoadedStack, StackFormat};
 use crate::description::Description;
-use crate::mentioned_roles::MentionedRoles;
 use crate::position::Position;
 use crate::skip::{Harmless, Kept, Skip};
 use crate::stack_names::{Claim, StackFiles, default_name};
@@ -148,12 +147,13 @@ fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -
 
 /// Translates one or more templates. A stack that names no account or Region gets the default ones. `parameters` are
 /// the names and values of `--seed-parameter`. `files` remembers across starts which file each stack came from.
+/// `is_named_elsewhere` tells whether a seed file of another kind names a role's ARN.
 pub(crate) fn translate(
     sources: &[TemplateSource<'_>],
     (default_account, default_region): (AccountId, &Region),
     parameters: &[(String, String)],
     files: &mut StackFiles,
-    other_files: &MentionedRoles,
+    is_named_elsewhere: &dyn Fn(&str) -> bool,
 ) -> Result<Description> {
     let overrides = Overrides::new(parameters);
     let mut report = Report::default();
@@ -163,7 +163,7 @@ pub(crate) fn translate(
     // An attempt stops at its first missing value, and `list_all` extends that error to all of them.
     let mut first_problem = None;
     let translation = loop {
-        let problem = match translate_stacks(&stacks, &overrides, default_region, other_files, report.clone()) {
+        let problem = match translate_stacks(&stacks, &overrides, default_region, is_named_elsewhere, report.clone()) {
             Ok(translation) => break translation,
             Err(problem) => missing::list_all(&Evaluator::new(&stacks, &overrides), problem),
         };
@@ -266,7 +266,7 @@ fn translate_stacks(
     stacks: &[Stack],
     overrides: &Overrides<'_>,
     default_region: &Region,
-    other_files: &MentionedRoles,
+    is_named_elsewhere: &dyn Fn(&str) -> bool,
     mut report: Report,
 ) -> Result<Description> {
     let evaluator = Evaluator::new(stacks, overrides);
@@ -282,7 +282,7 @@ fn translate_stacks(
     // would not report that failure, so each gets a new evaluator.
     unread::note_gaps(&Evaluator::new(stacks, overrides), &mut report);
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
-    let permissions = Permissions { identities: &state, keys: &keys.wanted_keys, other_files };
+    let permissions = Permissions { identities: &state, keys: &keys.wanted_keys, is_named_elsewhere };
     custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &permissions, &mut report);
     consumers::note_data_copies(&Evaluator::new(stacks, overrides), &mut report);
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);

@@ -16,7 +16,6 @@ use super::node::TemplateNode;
 use super::policy::PLACEHOLDER_PREFIX;
 use super::stacks::Resource;
 use crate::description::WantedKey;
-use crate::mentioned_roles::MentionedRoles;
 
 /// The actions that can change a verdict, or that have something else act with other permissions.
 const CHANGES: &str = include_str!("changing_actions.txt");
@@ -48,8 +47,8 @@ const STATE_MACHINE: &str = "AWS::StepFunctions::StateMachine";
 pub(super) struct Permissions<'a> {
     pub(super) identities: &'a State,
     pub(super) keys: &'a [WantedKey],
-    /// The roles that states and lists of keys name. Their policies are not loaded yet.
-    pub(super) other_files: &'a MentionedRoles,
+    /// Whether a state or a list of keys names a role's ARN. Their policies are not loaded yet.
+    pub(super) is_named_elsewhere: &'a dyn Fn(&str) -> bool,
 }
 
 /// Returns whether an SDK's call, in lowercase, may be one of the [`CHANGES`], or runs other code. SDKs and policies name
@@ -148,7 +147,7 @@ impl Permissions<'_> {
         let mut key_policies = self.keys.iter().filter_map(|key| RawPolicy::parse(key.policy.as_deref()?));
         let admits = |policy: RawPolicy| policy.statements().any(|it| allows_change(it) && may_apply_to(it, arn));
         let trusts = |identity: &Identity| matches!(identity, Identity::Role(role) if self.identities.trust_policy_document(role).contains(&format!("{arn}\"")));
-        self.other_files.contains(arn)
+        (self.is_named_elsewhere)(arn)
             || key_policies.any(admits)
             || self.identities.identities().any(|record| trusts(&record.identity))
     }
