@@ -171,6 +171,11 @@ async fn explain_choice<'c>(
     for &call in &choice.calls {
         let mut lines = explainer.explain(call).await;
         lines.extend(choice.repetition.map(|again| format!("A repetition succeeded: {}.", again.title())));
+        if let Some(rival) = choice.rival.filter(|_| !lines.is_empty()) {
+            let advice = reruns::advice_to_change_state(call);
+            lines.retain(|line| !advice.contains(line));
+            lines.push(format!("{} failed too. The test may have expected either error.", rival.title()));
+        }
         if lines.is_empty() && choice.is_certain() {
             lines.extend(call.message.clone());
         }

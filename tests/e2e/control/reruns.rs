@@ -514,3 +514,22 @@ async fn check_many_keys(suite: &Suite) {
         assert!(cause.contains(named) && elapsed < Duration::from_secs(1), "after {elapsed:?}: {cause}");
     }
 }
+
+/// Catches advice to allow a last request whose denial the test may have expected, although another call has failed too.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_two_failures_gets_no_advice_without_a_request_id() {
+    let suite = Suite::of_dev(small_cluster(&[]).await);
+    let key = suite.create_key(json!({})).await;
+    let user = create_user(suite.dev.as_ref().unwrap(), "ci").await;
+    let request = RawRequest::kms("Encrypt", encrypt(&key).to_string())
+        .signed_with(&user, (&suite.endpoint, FIRST_REGION, "kms"));
+    let last_request = async || {
+        request.send(&suite.endpoint).await.unwrap();
+        suite.post("diagnosis", json!({})).await["causes"].to_string()
+    };
+    assert!(last_request().await.contains("Add an identity policy"));
+
+    suite.send(FIRST_REGION, "DescribeKey", &json!({ "KeyId": "alias/missing" })).await;
+    let causes = last_request().await;
+    assert!(causes.contains("DescribeKey in") && !causes.contains("Add an identity policy"), "{causes}");
+}

@@ -3,6 +3,8 @@
 //! Only a call whose error has failed the test is its *cause*, and only a request ID shows that. Without one, the report
 //! explains the test's last request under that name, because the test may have expected its error.
 
+use std::collections::HashSet;
+
 use keyrum_endpoint::api_faults::LoggedCall;
 
 const CAUSE: &str = "cause";
@@ -18,6 +20,8 @@ pub(super) struct Choice<'c> {
     pub(super) calls: Vec<&'c LoggedCall>,
     /// A later attempt at the last request that has succeeded.
     pub(super) repetition: Option<&'c LoggedCall>,
+    /// An earlier call of another operation that has failed for good, and so may be the cause instead of the last request.
+    pub(super) rival: Option<&'c LoggedCall>,
 }
 
 impl<'c> Choice<'c> {
@@ -38,6 +42,7 @@ impl<'c> Choice<'c> {
             title: CAUSE,
             calls: causes.into_iter().take(CAUSES_MAX).map(|(_, call)| call).collect(),
             repetition: None,
+            rival: None,
         }
     }
 
@@ -47,7 +52,10 @@ impl<'c> Choice<'c> {
             [.., failed, last] if has_failed(failed) && is_repetition(failed, last) => (Some(failed), Some(last)),
             _ => (None, None),
         };
-        Self { title: LAST_REQUEST, calls: Vec::from_iter(failed), repetition }
+        let mut later_operations = HashSet::new();
+        let mut last_of_each = calls.iter().rev().filter(|call| later_operations.insert(&call.operation));
+        let rival = failed.and_then(|it| last_of_each.find(|call| call.operation != it.operation && has_failed(call)));
+        Self { title: LAST_REQUEST, calls: Vec::from_iter(failed), repetition, rival }
     }
 
     /// Returns whether the calls are known to have failed the test.

@@ -287,6 +287,12 @@ fn denial(call: &LoggedCall, may_advise: bool) -> Vec<String> {
     denial_of(call).map_or_default(|denial| denial.lines(may_advise))
 }
 
+/// Returns the lines of a call's denial that advise a change of state.
+pub(super) fn advice_to_change_state(call: &LoggedCall) -> Vec<String> {
+    let facts = denial(call, false);
+    denial(call, true).into_iter().filter(|line| !facts.contains(line)).collect()
+}
+
 fn denial_of(call: &LoggedCall) -> Option<&Denial> {
     call.decision.as_ref()?.denial.as_ref()
 }
