@@ -380,7 +380,7 @@ async fn an_applied_file_of_the_same_name_has_not_moved() {
 }
 
 /// Catches a user that stays with the file that first had it: a draft's outlives its removal, and a start deletes one that
-/// another file has created anew.
+/// another file has recreated.
 #[tokio::test(start_paused = true)]
 async fn an_applied_file_takes_over_drafts_and_deleted_users() {
     let fixture = Fixture::new().await;
