@@ -1,8 +1,8 @@
 """Measure the CPU time of one more pytest test under Keyrum and under moto's `mock_aws`, and print it as JSON.
 
-The part `fixture` of the benchmarks runs this script with the binary in KEYRUM_BIN. It needs Linux, pytest, boto3 and
-moto, and uses the Python package of this checkout. Each figure is the difference between a long suite and a short one,
-summed over pytest and its cluster, in milliseconds per test.
+The part `fixture` of the benchmarks runs this script with the binary in KEYRUM_BIN, and the packaged one, if there is
+one, in PACKAGED_BIN. It needs Linux, pytest, boto3 and moto, and uses the Python package of this checkout. Each figure
+is the difference between a long suite and a short one, summed over pytest and its cluster, in milliseconds per test.
 """
 
 from __future__ import annotations
@@ -58,12 +58,16 @@ def aws():
 
 WITH_KEYRUM = ["-p", "keyrum.pytest_plugin", "test_keyrum.py"]
 
-# The arguments of pytest for each figure.
-ARGUMENTS = {
-    "moto": ["test_moto.py"],
-    "keyrum": WITH_KEYRUM,
-    "seeded": [*WITH_KEYRUM, "-o", "keyrum_seed_files=stack.json"],
+BINARY = os.environ["KEYRUM_BIN"]
+
+# The binary and the arguments of pytest for each figure.
+SUITES = {
+    "moto": (BINARY, ["test_moto.py"]),
+    "keyrum": (BINARY, WITH_KEYRUM),
+    "seeded": (BINARY, [*WITH_KEYRUM, "-o", "keyrum_seed_files=stack.json"]),
 }
+if "PACKAGED_BIN" in os.environ:
+    SUITES["packaged"] = (os.environ["PACKAGED_BIN"], WITH_KEYRUM)
 
 
 def template() -> str:
@@ -77,12 +81,12 @@ def template() -> str:
     return json.dumps({"Resources": resources})
 
 
-def suite_cpu_ms(directory: Path, arguments: list[str], tests: int) -> float:
+def suite_cpu_ms(directory: Path, binary: str, arguments: list[str], tests: int) -> float:
     """Run a suite, and return the CPU time of pytest and of the cluster, for which pytest waits."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     # Every start would otherwise compile the package again.
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
-    environment |= {"TESTS": str(tests), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    environment |= {"KEYRUM_BIN": binary, "TESTS": str(tests), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-q", *arguments]
 
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -95,7 +99,7 @@ def suite_cpu_ms(directory: Path, arguments: list[str], tests: int) -> float:
 
 def main() -> None:
     """Print the median CPU milliseconds of one more test in each suite."""
-    costs: dict[str, list[float]] = {name: [] for name in ARGUMENTS}
+    costs: dict[str, list[float]] = {name: [] for name in SUITES}
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(temporary)
         (directory / "pytest.ini").touch()
@@ -104,11 +108,11 @@ def main() -> None:
         (directory / "test_moto.py").write_text(SUITE.format(fixture=MOTO_FIXTURE))
         # The copy keeps Python's bytecode out of the checkout. The first run writes it.
         shutil.copytree(PACKAGE, directory / "keyrum")
-        suite_cpu_ms(directory, WITH_KEYRUM, 1)
+        suite_cpu_ms(directory, BINARY, WITH_KEYRUM, 1)
 
         for _ in range(TURNS):
-            for name, arguments in ARGUMENTS.items():
-                short, long = (suite_cpu_ms(directory, arguments, tests) for tests in (SHORT, LONG))
+            for name, (binary, arguments) in SUITES.items():
+                short, long = (suite_cpu_ms(directory, binary, arguments, tests) for tests in (SHORT, LONG))
                 costs[name].append((long - short) / (LONG - SHORT))
 
     print(json.dumps({name: statistics.median(turns) for name, turns in costs.items()}))

@@ -38,7 +38,7 @@ Options:
   --keys N        number of keys for `keys` and `backup` [default: 1000000]
   --data DIR      directory for the clusters' data [default: the temporary directory]
   --keyrum FILE   the binary to measure [default: build it as `make run` does]
-  --packaged FILE the packages' binary of the same commit, which the part `peers` measures too
+  --packaged FILE the packages' binary of the same commit, which `fixture` and `peers` measure too
   --commit REV    the commit that --keyrum and --packaged were built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
   --emulator NAME=COMMAND
@@ -93,6 +93,11 @@ impl Part {
         Self::LargeAccount,
         Self::Sim,
     ];
+
+    /// Returns whether the part has rows in the project's README, for which it measures the packaged binary too.
+    pub(crate) fn measures_packaged(self) -> bool {
+        matches!(self, Self::Fixture | Self::OtherEmulators)
+    }
 }
 
 impl fmt::Display for Part {
@@ -204,8 +209,10 @@ impl Arguments {
         if arguments.parts.is_empty() {
             arguments.parts.extend(Part::ALL);
         }
-        if arguments.packaged.is_some() && !arguments.parts.contains(&Part::OtherEmulators) {
-            return Err("only `peers` measures --packaged; for other parts, name that binary with --keyrum".to_owned());
+        if arguments.packaged.is_some() && !arguments.parts.iter().any(|part| part.measures_packaged()) {
+            return Err(
+                "only `fixture` and `peers` measure --packaged; for other parts, name it with --keyrum".to_owned()
+            );
         }
         Ok(Some(arguments))
     }
@@ -235,7 +242,8 @@ mod tests {
         assert_eq!(parse("--keys 5000").unwrap().unwrap().keys, 5_000);
         assert!(parse("--commit HEAD").is_err() && parse("--keyrum k --commit HEAD").is_ok());
         assert_eq!(parse("--packaged k --commit HEAD").unwrap().unwrap().parts, Part::ALL);
-        assert!(parse("peers --packaged k").is_ok() && parse("keys --packaged k").is_err());
+        assert!(parse("peers --packaged k").is_ok() && parse("fixture --packaged k").is_ok());
+        assert!(parse("keys --packaged k").is_err());
         assert_eq!(parse("--emulator a=b=c").unwrap().unwrap().emulators[0].command, "b=c");
         assert!(parse("--emulator a").is_err() && parse("--emulator a=").is_err());
         assert_eq!(parse("--help").unwrap(), None);

@@ -108,6 +108,15 @@ impl Binary {
         }
     }
 
+    /// Returns whether the build had a recorded profile. Only the directories of `packages/binary.sh` show that.
+    pub(crate) fn is_profile_guided(&self) -> Option<bool> {
+        match self.profile.as_str() {
+            PROFILE_GUIDED => Some(true),
+            PLAIN => Some(false),
+            _ => None,
+        }
+    }
+
     /// Describes the source, such as ``commit `c80188c3` ``.
     pub(crate) fn origin(&self) -> String {
         match &self.source {
@@ -123,6 +132,10 @@ impl Binary {
 
 const UNKNOWN: &str = "unknown";
 
+/// The directories in which `packages/binary.sh` leaves a binary with a recorded profile, and one without.
+const PROFILE_GUIDED: &str = "dist-pgo";
+const PLAIN: &str = "dist-plain";
+
 /// Returns the profile of this program, which is also the load generator and the bare server.
 pub(crate) fn own_profile() -> Result<String, Failure> {
     Ok(profile_of(&std::env::current_exe()?).unwrap_or_else(|| UNKNOWN.to_owned()))
@@ -133,8 +146,7 @@ fn profile_of(binary: &Path) -> Option<String> {
     // Cargo writes a binary to `target/PROFILE`, next to its lock file. `packages/binary.sh` copies it
     // to a sibling of `dist`.
     let directory = binary.parent().filter(|directory| {
-        directory.join(".cargo-lock").is_file()
-            || ["dist-pgo", "dist-plain"].iter().any(|name| directory.ends_with(name))
+        directory.join(".cargo-lock").is_file() || [PROFILE_GUIDED, PLAIN].iter().any(|name| directory.ends_with(name))
     })?;
     match directory.canonicalize().ok()?.file_name()?.to_str()? {
         "debug" => Some("dev".to_owned()),

@@ -94,7 +94,7 @@ impl Results {
     /// two builds.
     pub(crate) fn resume(stored: Result<Self, String>, build: Build, parts: &[Part]) -> Result<Self, String> {
         let is_full = Part::ALL.iter().all(|part| parts.contains(part));
-        let omits_packaged = build.packaged.is_none() && parts.contains(&Part::OtherEmulators);
+        let omits_packaged = build.packaged.is_none() && parts.iter().any(|part| part.measures_packaged());
         let stored = stored.and_then(|stored| match build.difference(&stored.build) {
             None => Ok(stored),
             Some(other) => Err(format!("the existing results come from {other}")),

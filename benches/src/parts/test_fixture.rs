@@ -130,21 +130,27 @@ fn compare_forking(
 }
 
 /// Compares the CPU time of one more pytest test with that under moto's `mock_aws`, and with that under a large seed
-/// file.
+/// file. The first comparison leads the README's table.
 fn compare_one_more_test(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     const LABEL: &str = "One more pytest test: CPU time";
+    const SEEDED_LABEL: &str = "One more pytest test, 500 seeded keys and roles";
+    const SETUP: &str = "A new boto3 client and three calls";
     let Some(result) = run_script(settings, "one_more_test.py", "boto3, moto")? else {
         report.skipped(LABEL, LACKS_MODULES);
         return Ok(());
     };
 
     let plain_ms = number_in(&result, "keyrum")?;
-    let row = Row::new(LABEL, "A new boto3 client and three calls", plain_ms, Unit::Milliseconds);
-    let row = row.against("moto's `mock_aws`", number_in(&result, "moto")?);
-    report.row(row.with_target(Target::MaximumRatio(1.0 / TIMES_AS_FAST_AS_MOTO)));
+    let moto_ms = number_in(&result, "moto")?;
+    let mut row = Row::new(LABEL, SETUP, plain_ms, Unit::Milliseconds).against("moto's `mock_aws`", moto_ms);
+    if settings.packaged.is_some() {
+        row = row.with_packaged_ratio(number_in(&result, "packaged")? / moto_ms);
+    }
+    report.row(row.with_target(Target::MaximumRatio(1.0 / TIMES_AS_FAST_AS_MOTO)).in_readme());
 
-    let row = Row::new(LABEL, "500 seeded keys and roles", number_in(&result, "seeded")?, Unit::Milliseconds);
-    report.row(row.against("no seed file", plain_ms).with_target(Target::Limit(plain_ms + SEED_COST_MS_MAX)));
+    let row = Row::new(SEEDED_LABEL, SETUP, number_in(&result, "seeded")?, Unit::Milliseconds);
+    let limit_ms = (plain_ms + SEED_COST_MS_MAX).floor();
+    report.row(row.against("no seed file", plain_ms).with_target(Target::Limit(limit_ms)));
     Ok(())
 }
 
@@ -159,6 +165,9 @@ fn run_script(settings: &RunSettings, name: &str, modules: &str) -> Result<Optio
     let mut script = Command::new("python3");
     script.arg(repository().join("benches").join(name)).arg(modules);
     script.env("KEYRUM_BIN", std::path::absolute(&settings.keyrum)?);
+    if let Some(packaged) = &settings.packaged {
+        script.env("PACKAGED_BIN", std::path::absolute(packaged)?);
+    }
     let output = script.stdin(Stdio::null()).output()?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy_owned(output.stderr).into());

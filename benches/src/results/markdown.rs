@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Ending, Results, Run};
 use crate::arguments::Part;
+use crate::binary::Binary;
 use crate::row::{Figure, Row, Target, Unit};
 
 /// The markers around the README's figures.
@@ -65,7 +66,18 @@ pub(super) fn readme_table(results: &Results) -> String {
         "dist" => "",
         _ => "\n**The load generator and the bare server lacked the `dist` profile, which distorts the ratios.**",
     };
-    format!("{table}\nMeasured at {} on {}.{caveat}\n", build.keyrum.origin(), build.machine)
+    let packaged =
+        build.packaged.as_ref().map_or_default(|binary| format!("\nThe packaged binary {}.", optimization(binary)));
+    format!("{table}\nMeasured at {} on {}.{packaged}{caveat}\n", build.keyrum.origin(), build.machine)
+}
+
+/// Says whether the packaged binary had a recorded profile, as a sentence without its subject.
+fn optimization(packaged: &Binary) -> &'static str {
+    match packaged.is_profile_guided() {
+        Some(true) => "was measured with profile-guided optimization",
+        Some(false) => "was measured without profile-guided optimization",
+        None => "is from an unknown build, which may lack profile-guided optimization",
+    }
 }
 
 /// How far a ratio can be off, as a share of its value. The README states this figure below its table.
@@ -78,7 +90,7 @@ fn comparison(ratio: Option<f64>, unit: Unit) -> String {
     let Some(ratio) = ratio else {
         return "not measured".to_owned();
     };
-    let is_faster = if unit == Unit::PerSecond { ratio >= 1.0 } else { ratio <= 1.0 };
+    let (is_faster, quantity) = if unit == Unit::PerSecond { (ratio >= 1.0, "") } else { (ratio <= 1.0, " the time") };
     let verdict = if (ratio - 1.0).abs() <= RATIO_ERROR {
         "level"
     } else if is_faster {
@@ -86,7 +98,7 @@ fn comparison(ratio: Option<f64>, unit: Unit) -> String {
     } else {
         "**slower**"
     };
-    format!("{}x, {verdict}", factor(ratio))
+    format!("{}x{quantity}, {verdict}", factor(ratio))
 }
 
 fn headline_table(results: &Results) -> String {
@@ -145,10 +157,14 @@ fn provenance(results: &Results, requested: &[Part]) -> String {
         build.machine,
     );
     if let Some(packaged) = &build.packaged {
-        text +=
-            &format!("- **Packaged binary:** `{}` profile, SHA-256 `{}`.\n", packaged.profile, packaged.short_hash());
+        text += &format!(
+            "- **Packaged binary:** `{}` profile, SHA-256 `{}`. It {}.\n",
+            packaged.profile,
+            packaged.short_hash(),
+            optimization(packaged)
+        );
     }
-    if build.packaged.iter().chain([keyrum]).any(|binary| binary.profile == "dist-pgo") {
+    if build.packaged.iter().chain([keyrum]).any(|binary| binary.is_profile_guided() == Some(true)) {
         text += "- **Profile-guided optimization:** The bare server and the load generator have none, and other \
                  projects are used as their packages ship them.\n";
     }

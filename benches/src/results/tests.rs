@@ -176,6 +176,7 @@ fn the_packaged_binary_has_the_same_commit() {
     let both = resume(&stored(), with_packaged("bb", "c0ffee00")).unwrap();
     assert!(resume(&both, with_packaged("cc", "c0ffee00")).unwrap_err().contains("another keyrum binary"));
     assert!(resume(&both, build()).unwrap_err().contains("--packaged"));
+    assert!(Results::resume(Ok(both.clone()), build(), &[Part::Fixture]).unwrap_err().contains("--packaged"));
     assert!(Results::resume(Ok(both.clone()), build(), &Part::ALL).unwrap_err().contains("--packaged"));
     assert_eq!(Results::resume(Ok(both.clone()), build(), &[Part::Keys]), Ok(both));
 }
@@ -195,10 +196,22 @@ fn both_pages_show_the_same_comparisons() {
 
     let table = markdown::readme_table(&results);
     let rows = "---|\n| Rate | etcd: 250/s | 0.40x, **slower** (100/s) | 1.50x, faster |\n\
-        | Time | etcd: 100 ms | 0.50x, faster (50 ms) | not measured |\n\
+        | Time | etcd: 100 ms | 0.50x the time, faster (50 ms) | not measured |\n\
         | Close | etcd: 105/s | 0.95x, level (100/s) | 1.05x, level |\n\n";
     assert!(table.contains(rows), "{table}");
     assert!(markdown::page(&results).contains("| 100/s | etcd: 250/s | 0.40x; packaged: 1.50x |"));
+}
+
+/// Catches a page that claims a recorded profile for a packaged binary that had none.
+#[test]
+fn both_pages_say_whether_the_packaged_binary_had_a_profile() {
+    for (profile, expected) in [("dist-pgo", "with"), ("dist-plain", "without"), ("unknown", "may lack")] {
+        let packaged = Some(Binary { profile: profile.to_owned(), ..build().keyrum });
+        let results = Results::new(Build { packaged, ..build() });
+        for text in [markdown::readme_table(&results), markdown::page(&results)] {
+            assert!(text.contains(&format!("{expected} profile-guided optimization.")), "{text}");
+        }
+    }
 }
 
 /// Catches published figures that were edited manually, or come from another run than the JSON file.
@@ -227,11 +240,11 @@ fn the_published_results_are_complete() {
     assert!(table.contains("fakecloud") && !table.contains("not measured"), "see benches/README.md:\n{table}");
 }
 
-/// Catches a README whose table outgrows five rows, omits an operation, or shows a cluster that it does not start.
+/// Catches a README whose table outgrows five rates, omits an operation, or shows a cluster that it does not start.
 #[test]
 fn the_readme_shows_only_its_own_cluster() {
     let results = files::load(crate::binary::repository()).unwrap();
-    let rows = results.rows().filter(|row| row.is_in_readme);
+    let rows = results.rows().filter(|row| row.is_in_readme && row.unit == Unit::PerSecond);
     let operations = Vec::from_iter(rows.map(|row| row.label.split_once(" on `keyrum dev`").unwrap().0));
     assert_eq!(operations, ["Encrypt", "Encrypt", "Encrypt", "Decrypt", "CreateKey"]);
 }
