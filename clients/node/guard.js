@@ -8,6 +8,8 @@
 'use strict';
 
 const { AsyncLocalStorage } = require('node:async_hooks');
+const { subscribe } = require('node:diagnostics_channel');
+const { EventEmitter } = require('node:events');
 const { syncBuiltinESMExports } = require('node:module');
 const { Socket } = require('node:net');
 const { TLSSocket } = require('node:tls');
@@ -17,7 +19,7 @@ const { hasProfileEndpoint } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
 const { KeyrumError } = require('./errors.js');
 const { AWS_HOST, DEAD_ENDPOINT, ENDPOINT_VARIABLES, isAws } = require('./services.js');
-const { realProcess } = require('./variables.js');
+const { Override, realProcess } = require('./variables.js');
 
 /** @typedef {Record<string, string | undefined>} Environment */
 
@@ -110,6 +112,20 @@ function install() {
  * @param {(env: Environment) => Environment | undefined} variables Returns undefined for no change.
  */
 function interceptWorkers(variables) {
+  // A module that has already taken the class misses the proxy. But every worker calls `super()` before it copies the
+  // process's variables, and is published afterwards, unless its constructor throws.
+  const lent = new Override();
+  subscribe('worker_threads', () => lent.undo());
+  class LendingEmitter extends EventEmitter {
+    constructor() {
+      super();
+      const changed = Object.entries(variables(realProcess.env) ?? {});
+      lent.set(Object.fromEntries(changed.filter(([name, value]) => value !== realProcess.env[name])));
+      void Promise.resolve().then(() => lent.undo());
+    }
+  }
+  Object.setPrototypeOf(threads.Worker, LendingEmitter);
+
   /** @type {ProxyHandler<typeof threads.Worker>} */
   const handler = {
     construct(Worker, [file, options], target) {

@@ -119,6 +119,12 @@ test('an existing client follows the environment', async () => {
   assert.equal(status, 0, output);
 });
 
+// Catches a child or a worker that keeps AWS's endpoints, because its module was loaded before the fixture.
+test('names that were imported before the fixture start nothing for AWS', async () => {
+  const { status, output } = await run(process.execPath, ['test/frameworks/imported.mjs']);
+  assert.equal(status, 0, output);
+});
+
 // Catches a reset before a subtest, which deletes the keys of its parent.
 test("a subtest shares its parent's state", async () => {
   const { status, output } = await run(process.execPath, ['test/frameworks/subtests.js']);

@@ -8,9 +8,9 @@ import subprocess
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from ._children import ExactEnvironment
 from ._environment import REGION_VARIABLES, ROOT_KEYS, identity_variables, profile_settings, selects_identity
 from ._program import KeyrumError, find_program
-from ._redirect import ExactEnvironment
 
 if TYPE_CHECKING:
     from ._environment import DefaultIdentity

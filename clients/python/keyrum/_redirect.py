@@ -10,24 +10,19 @@ aiobotocore replaces the patched methods with coroutines that do not call them, 
 from __future__ import annotations
 
 import contextlib
-import functools
 import importlib.util
-import multiprocessing
-import multiprocessing.process
 import os
-import subprocess
-import threading
 import urllib.parse
 from collections.abc import Iterator, Mapping
 from typing import Any, Callable
 
+from ._children import change_children, with_variables
 from ._credentials import ClusterCredentials, ConfiguredUrl
 from ._environment import (
     DEAD_ENDPOINT,
     IGNORE_ENDPOINTS,
     ROOT_KEYS,
     DefaultIdentity,
-    Override,
     child_proxy_variables,
     has_global_endpoint,
 )
@@ -48,22 +43,6 @@ NO_CLUSTER_ENDPOINT = f"{DEAD_ENDPOINT}/request-keyrum_module_cluster-or-keyrum_
 
 # botocore's method that chooses between a client's `endpoint_url` and the configured one.
 CHOOSE_URL = "_compute_configured_endpoint_url"
-
-# The functions that start a program, each with the position of its `env` argument if it has one. asyncio and `os.popen`
-# use the first. `os.spawn*`, the other `os.exec*` functions, `pty` and pexpect use `execv` or `execve`.
-PROCESS_STARTERS = (
-    (subprocess.Popen, "__init__", 11),
-    (multiprocessing.process.BaseProcess, "start", None),
-    (os, "system", None),
-    (os, "execv", None),
-    (os, "execve", 2),
-    (os, "posix_spawn", 2),
-    (os, "posix_spawnp", 2),
-)
-
-
-class ExactEnvironment(dict[str, str]):
-    """The environment of a child that must get no further variables."""
 
 
 @contextlib.contextmanager
@@ -152,12 +131,14 @@ def complete_child_environments(
 
     def changes(environment: Mapping[str, str], is_fork: bool) -> dict[str, str | None]:
         missing = missing_variables(environment, is_fork)
-        pointed = _changed(environment, missing)
+        pointed = with_variables(environment, missing)
         changed = {**missing, **child_variables(pointed), **child_proxy_variables(pointed)}
-        is_hidden = missing.keys().isdisjoint(ROOT_KEYS) and default.hides_selection(_changed(environment, changed))
+        is_hidden = missing.keys().isdisjoint(ROOT_KEYS) and default.hides_selection(
+            with_variables(environment, changed)
+        )
         return {**changed, **dict.fromkeys(ROOT_KEYS if is_hidden else ())}
 
-    return _change_children(changes)
+    return change_children(changes)
 
 
 def keep_children_from_aws() -> contextlib.AbstractContextManager[None]:
@@ -171,52 +152,7 @@ def keep_children_from_aws() -> contextlib.AbstractContextManager[None]:
             names.append(GLOBAL_ENDPOINT_VARIABLE)
         return {**dict.fromkeys(names, NO_CLUSTER_ENDPOINT), IGNORE_ENDPOINTS: "false"}
 
-    return _change_children(changes)
-
-
-def _is_fork(starter: object) -> bool:
-    """Return whether a child will be a copy of this process, with its mocks and its guard against AWS."""
-    if not isinstance(starter, multiprocessing.process.BaseProcess):
-        return False
-    return (getattr(starter, "_start_method", None) or multiprocessing.get_start_method()) == "fork"
-
-
-@contextlib.contextmanager
-def _change_children(changes: Callable[[Mapping[str, str], bool], Mapping[str, str | None]]) -> Iterator[None]:
-    """Apply `changes(environment, is_fork)` to the environment of each child process."""
-    # Popen may call `os.posix_spawn`, which must not apply the changes again. A forked child has another process ID.
-    starting: set[tuple[int, int]] = set()
-
-    def with_changes(start: Callable[..., Any], position: int | None) -> Callable[..., Any]:
-        def start_child(*arguments: Any, **keywords: Any) -> Any:
-            index = position if position and position < len(arguments) else None
-            given = arguments[index] if index else keywords.get("env")
-            thread = (os.getpid(), threading.get_ident())
-            if isinstance(given, ExactEnvironment) or thread in starting:
-                return start(*arguments, **keywords)
-
-            with contextlib.ExitStack() as cleanup:
-                if given is None:
-                    cleanup.callback(Override(changes(os.environ, bool(arguments) and _is_fork(arguments[0]))).undo)
-                elif index:
-                    arguments = (*arguments[:index], _changed(given, changes(given, False)), *arguments[index + 1 :])
-                else:
-                    keywords["env"] = _changed(given, changes(given, False))
-                starting.add(thread)
-                cleanup.callback(starting.discard, thread)
-                return start(*arguments, **keywords)
-
-        return functools.wraps(start)(start_child)
-
-    with contextlib.ExitStack() as patches:
-        for owner, name, position in PROCESS_STARTERS:
-            if start := vars(owner).get(name):
-                patches.enter_context(patched(owner, name, with_changes(start, position)))
-        yield
-
-
-def _changed(environment: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
-    return {name: value for name, value in {**environment, **changes}.items() if value is not None}
+    return change_children(changes)
 
 
 @contextlib.contextmanager

@@ -92,6 +92,69 @@ def test_way_out(keyrum_cluster):
     test_without_the_fixture()
 """
 
+IMPORTED = """
+import contextlib, ctypes, os, pickle, subprocess
+from os import execv, execve, posix_spawn, posix_spawnp, system as shell
+import keyrum, pytest
+
+initial, late = dict(os.environ), []
+
+def check(url):
+    return ["sh", "-c", f'test "$AWS_ENDPOINT_URL $AWS_ENDPOINT_URL_IAM" = "{url} {url}"']
+
+def in_fork(start, *arguments):
+    if not (child := os.fork()):
+        with contextlib.suppress(BaseException):
+            start(*arguments)
+        os._exit(9)
+    return os.waitpid(child, 0)[1]
+
+@pytest.fixture(scope="module")
+def wider():
+    return shell('echo "$AWS_ENDPOINT_URL" | grep -q ^http://127.0.0.1:1/')
+
+def test_wider_fixture(wider, keyrum_cluster):
+    assert wider == 0
+
+def test_system(keyrum_cluster, run=shell):
+    before = dict(os.environ)
+    assert run(check(keyrum_cluster.endpoint)[2]) == 0
+    assert os.environ == before
+    assert pickle.loads(pickle.dumps(os.system)) is shell
+
+def test_exec(keyrum_cluster):
+    command = check(keyrum_cluster.endpoint)
+    assert in_fork(execv, "/bin/sh", command) == 0
+    for env in ({}, initial, {b"AWS_ENDPOINT_URL": b"https://aws.amazonaws.com"}):
+        assert in_fork(execve, "/bin/sh", command, env) == 0
+    with pytest.raises(FileNotFoundError):
+        execve("/missing", command, env := {})
+    assert env == {}
+
+def test_spawn(keyrum_cluster):
+    for start in (posix_spawn, posix_spawnp):
+        with pytest.raises(keyrum.KeyrumError, match="was not started.*os.posix_spawn"):
+            start("/bin/sh", check(""), {})
+        printed = subprocess.check_output(["env", "-0"], text=True)
+        complete = dict(pair.split("=", 1) for pair in printed.split(chr(0)) if pair)
+        assert os.waitpid(start("/bin/sh", check(keyrum_cluster.endpoint), complete), 0)[1] == 0
+
+def test_an_earlier_child_leaves_nothing(keyrum_cluster, monkeypatch):
+    late.extend([os.system, os.posix_spawn])
+    assert shell("true") == 0
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:3")
+    assert subprocess.call('test "$KEYRUM_ENDPOINT" = ""', shell=True) == 0
+    monkeypatch.undo()
+    assert shell("true") == 0
+
+def test_without_the_fixture():
+    assert not ctypes.CDLL(None).getenv(b"AWS_ENDPOINT_URL")
+    for run in (shell, late[0]):
+        assert run(check("")[2]) == 0
+    for start in (posix_spawn, late[1]):
+        assert os.waitpid(start("/bin/sh", check(""), {}), 0)[1] == 0
+"""
+
 PROFILES = """
 [default]
 aws_access_key_id = AKIADEFAULT
@@ -127,6 +190,12 @@ def test_a_request_reaches_the_cluster_or_fails(pytester: pytest.Pytester, monke
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "AKIAREAL")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "real")
     pytester.runpytest_subprocess(pytester.makepyfile(GUARDED)).assert_outcomes(passed=7)
+
+
+@pytest.mark.gate
+def test_an_imported_name_starts_no_child_for_aws(pytester: pytest.Pytester) -> None:
+    """Catches a child of `from os import system`, or the like, that keeps AWS's endpoints or those of an ended test."""
+    pytester.runpytest_subprocess(pytester.makepyfile(IMPORTED)).assert_outcomes(passed=6)
 
 
 @pytest.mark.parametrize(
