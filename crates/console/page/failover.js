@@ -39,6 +39,15 @@ const OPTIONS = [
   ['standby', 'Standby roles', 'role/app=role/app-standby'],
 ];
 
+/** A flag of `OPTIONS` in a sentence, and its value, unless the sentence goes on without one. */
+const FLAG = new RegExp(`(^|\\. )?--(${OPTIONS.map(([flag]) => flag).join('|')})(?: (?!with |needs )(?:'([^']*)'|(\\S*[^\\s.,:])))?`, 'g');
+
+/** Rewords the check's advice, which names flags, so that it names this page's fields. @param {string} text */
+const withFields = (text) => text.replace(FLAG, (_, start, flag, quoted, bare) => {
+  const [label, value] = [OPTIONS.find(([name]) => name === flag)?.[1], quoted ?? bare];
+  return `${start === undefined ? 'the' : `${start}The`} option “${label}${value ? `: ${value}` : ''}”`;
+}).replaceAll('” the option', '” and the option');
+
 /** How many rows the grid has at first, and how many each click adds. */
 const [ROWS_FIRST, ROWS_MORE] = [8, 100];
 
@@ -67,8 +76,8 @@ function rowsOf({ outages }) {
 function explanation({ lost, findings }, verdict) {
   const causes = verdict.findings.map((index) => findings[index]).map(({ status, problem, reason, fix, remark, resource }) => h('li', { class: status },
     h('b', null, problem),
-    facts([['Cause', reason], ['Resource', resource], ['Fix', fix]]),
-    remark && h('p', null, remark)));
+    facts([['Cause', reason], ['Resource', resource], ['Fix', withFields(fix)]]),
+    remark && h('p', null, withFields(remark))));
   return h('div', { class: 'why' }, h('h3', null, `${verdict.name}, if ${lost} is lost`), causes.length ? h('ul', { class: 'statements' }, causes) : h('p', null, verdict.summary));
 }
 
@@ -191,7 +200,7 @@ export function failoverView(main, { parameters, signal }) {
     redraw(summary, queryError({ error }),
       current?.unreachable.map(({ region, error: cause }) => h('p', { class: 'trouble' }, `${region} is unreachable: ${cause}`)),
       current?.outages.filter((outage) => outage.keys.length).map((outage) => h('p', null, outage.summary)));
-    redraw(notes, current && [...current.outages.flatMap(asides), ...current.notes].map((note) => h('small', null, note)));
+    redraw(notes, current && [...current.outages.flatMap(asides), ...current.notes].map((note) => h('small', null, withFields(note))));
     keys.update(current);
   }
 

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::client::Client;
-use super::{Page, cluster_with_cdk_app};
+use super::{Page, cluster_with_cdk_app, small_cluster};
 
 const WITHOUT_PRIMARY: &str = "[data-lost=us-east-1]";
 
@@ -76,5 +76,27 @@ async fn the_grid_lists_the_worst_of_many_keys_first() {
     page.enter("Filter the checked keys", "").await;
     page.press("Show more").await;
     assert_eq!(page.text(".failover tbody a").lines().count(), 11);
+    page.assert_no_errors();
+}
+
+/// Catches advice that names a flag of the command line instead of the field that takes the value.
+#[tokio::test(flavor = "multi_thread")]
+async fn advice_names_the_field_to_fill_in() {
+    let dev = small_cluster().await;
+    let client = Client::of(&dev);
+    let key = client.create_family().await;
+    client.call("CreateAlias", json!({ "AliasName": "alias/local", "TargetKeyId": key })).await;
+    let Some(mut page) = Page::open(&dev, "/#/failover") else {
+        return;
+    };
+    page.press("Breaks: alias/local without us-east-1").await;
+    page.expect_text_in(".explained", "alias/local does not exist in eu-west-1").await;
+    let advice = page.text(".explained");
+    assert!(advice.contains("use the option “Aliases that may differ”.") && !advice.contains("--"), "{advice}");
+
+    page.press("Options").await;
+    page.enter("Aliases that may differ", "alias/local").await;
+    page.press("Check again").await;
+    page.expect_text_in(WITHOUT_PRIMARY, "Accepted").await;
     page.assert_no_errors();
 }
