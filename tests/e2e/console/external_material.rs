@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use keyrum_tests::wait;
 use serde_json::Value;
 
+use super::client::Client;
 use super::{ACCOUNT, Page, REGION, client, small_cluster};
 
 /// Catches a key store dialog whose defaults do not reach the mock XKS proxy, and a connection attempt whose result is
@@ -69,6 +70,42 @@ async fn a_key_is_created_in_a_custom_key_store() {
     page.press("Delete <b>outside</b>").await;
     page.press("Delete").await;
     page.expect_text_in("dialog footer .trouble", "KMS keys").await;
+    page.assert_no_errors();
+}
+
+/// Catches a wizard that keeps the previous Region's key store when the Region changes in the last step.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_region_asks_for_the_key_store_again() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    for (region, name) in [(REGION, "american"), ("eu-west-1", "european")] {
+        let client = Client::at(&dev.ready.endpoint, region);
+        let store = client.create_hsm_store(name, "kmsPswd").await;
+        client.switch_store("ConnectCustomKeyStore", &store).await;
+    }
+    page.go(&format!("#/stores/{REGION}"));
+    page.press("Create key in american").await;
+    page.press("Next").await;
+    page.enter("Alias", "stored").await;
+    for _ in 0..3 {
+        page.press("Next").await;
+    }
+    page.expect_text_in(".wizard .facts", "american").await;
+
+    page.enter("Region", "eu-west-1").await;
+    page.expect_text_in(".back", "eu-west-1").await;
+    assert_eq!(page.text(".wizard h2"), "Configure key");
+    page.expect_text_in(".wizard select", "european").await;
+    for _ in 0..4 {
+        page.press("Next").await;
+    }
+    page.expect_text_in(".wizard .facts", "european").await;
+    page.press("Create key").await;
+    page.expect_text("Created alias/stored").await;
+    let key = Client::at(&dev.ready.endpoint, "eu-west-1").describe("alias/stored").await;
+    assert_eq!(key["Origin"], "AWS_CLOUDHSM");
     page.assert_no_errors();
 }
 

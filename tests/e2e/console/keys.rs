@@ -156,3 +156,25 @@ async fn the_history_shows_what_each_policy_changed() {
     assert_eq!(words, ["-", "Sid", "First", "+", "Sid", "Second"]);
     page.assert_no_errors();
 }
+
+/// Catches a history that shows the uses of other keys, which a node commits in the same log entry.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_history_shows_only_the_keys_own_uses() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let (first, second) = (client.create_key(json!({})).await, client.create_key(json!({})).await);
+    client.call("Encrypt", json!({ "KeyId": first, "Plaintext": "eA==" })).await;
+    client.call("GenerateDataKey", json!({ "KeyId": second, "KeySpec": "AES_256" })).await;
+    // This commits both uses, as the node would do after a minute.
+    client.control("POST", "settle", json!({})).await;
+
+    for (key, operation) in [(first, "Encrypt"), (second, "GenerateDataKey")] {
+        page.go(&key_address(&key));
+        page.expect_text_in(".history", "Key uses recorded").await;
+        assert_eq!(page.text(".history > :first-child .fact i"), operation);
+    }
+    page.assert_no_errors();
+}

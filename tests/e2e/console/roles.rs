@@ -4,7 +4,7 @@ use keyrum_tests::Dev;
 use serde_json::json;
 
 use super::client::Client;
-use super::{Page, cluster_with_cdk_app, cluster_with_identities};
+use super::{Page, cluster_with_cdk_app, cluster_with_identities, small_cluster};
 
 /// Opens the identity dialog, and picks a role once it is offered.
 async fn pick(page: &mut Page, arn: &str) {
@@ -68,5 +68,19 @@ async fn a_role_that_trusts_a_user_needs_that_user() {
     page.enter("Secret access key", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY").await;
     page.confirm().await;
     page.expect_text_in("#said", "assumed-role/deploy/console").await;
+    page.assert_no_errors();
+}
+
+/// Catches an empty picker that does not say how to create a role.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_picker_says_how_to_create_a_role() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    page.press("Acting as").await;
+    page.expect_text_in("dialog", "This cluster has no roles").await;
+    let dialog = page.text("dialog");
+    assert!(dialog.contains("aws iam create-role"), "{dialog}");
     page.assert_no_errors();
 }
