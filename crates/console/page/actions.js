@@ -126,11 +126,13 @@ export const revokeGrant = ({ region, key: KeyId }, GrantId) => openKmsDialog({
 async function scheduleDeletion({ region, key: KeyId, metadata: { MultiRegionConfiguration: family } }) {
   const waitsForReplicas = family?.MultiRegionKeyType === 'PRIMARY' && family.ReplicaKeys?.length > 0;
   const start = waitsForReplicas ? 'The waiting period starts after the last replica is deleted' : 'The waiting period starts now';
+  const loss = family?.MultiRegionKeyType === 'REPLICA' ? `After this replica is deleted, ${region} cannot decrypt its data. The family’s other keys still can, if they have the key material. `
+    : 'After the key is deleted, data encrypted with it can never be decrypted. ';
   const days = h('input', { type: 'number', min: '7', max: '30', required: true, value: '30' });
   const lastUse = h('span', null, 'Looking up the key’s last use…');
   openKmsDialog({
     region, title: 'Schedule key deletion', verb: 'Schedule', danger: true, done: `Deletion scheduled, and the key cannot be used. ${start}`,
-    words: h('span', null, 'After the key is deleted, data encrypted with it can never be decrypted. ', lastUse),
+    words: h('span', null, loss, lastUse),
     body: [
       field('Waiting period in days', days, `7 to 30. ${start}. You can cancel the deletion until it ends`),
       check(h('input', { type: 'checkbox', required: true }), 'I confirm that this key is no longer needed'),

@@ -117,9 +117,9 @@ function material(subject, { KeyMaterialId: id, KeyMaterialState: state, ImportS
   const short = id?.slice(0, 16) ?? '';
   const since = at ? `${date(at)}, ${type === 'ON_DEMAND' ? 'on demand' : 'automatic'}` : state?.startsWith('PENDING') ? '' : 'original';
   return [
-    h('span', null, h('code', null, short), ` ${isExpired ? 'expired' : imported === 'PENDING_IMPORT' ? 'must be reimported' : MATERIALS[state] ?? ''}`,
+    h('span', null, h('code', null, short), ` ${isExpired ? 'expired' : imported === 'PENDING_IMPORT' ? 'needs an import' : MATERIALS[state] ?? ''}`,
       h('small', null, since, until && `; ${isExpired ? 'expired' : 'expires'} ${date(until)}`)),
-    (isExpired || imported === 'PENDING_IMPORT') && smallAction('Reimport', short, () => importMaterial(subject, id)),
+    (isExpired || imported === 'PENDING_IMPORT') && smallAction(isExpired ? 'Reimport' : 'Import', short, () => importMaterial(subject, id)),
     !isExpired && imported === 'IMPORTED' && smallAction('Delete', short, () => deleteMaterial(subject, id)),
   ];
 }

@@ -200,12 +200,12 @@ export function importMaterial({ region, key: KeyId, metadata }, named) {
   const form = isPair ? 'A PKCS #8 private key, as PEM or as base64-encoded DER' : `${secretSize(spec, region)} bytes${spec.startsWith('HMAC') ? ' or more' : ''}, base64-encoded`;
   const parameters = { KeyId, WrappingAlgorithm: isPair ? 'RSA_AES_KEY_WRAP_SHA_256' : 'RSAES_OAEP_SHA_256', WrappingKeySpec: 'RSA_3072' };
   openDialog({
-    title: named ? 'Reimport key material' : 'Import key material', verb: 'Import',
+    title: 'Import key material', verb: 'Import',
     words: 'Keep a copy of the key material, because you cannot export it. If the material is lost, data encrypted with it cannot be decrypted.',
     body: [
       kind ? field('Import type', kind) : null,
       h('div', { class: 'adding' }, field('Material', material, form), draw),
-      field('Or from a file', file, `The command reads the ${isPair ? 'DER' : 'raw'} bytes from the file that MATERIAL_FILE names`), field('Expires (UTC)', until, 'Leave empty for material that never expires'),
+      field('Or from a file', file, `Text as above, or the ${isPair ? 'DER' : 'raw'} bytes. The command below needs the bytes, in the file that MATERIAL_FILE names`), field('Expires (UTC)', until, 'Leave empty for material that never expires'),
     ],
     command: () => importScript(region, parameters, { KeyId, ...terms() }),
     run: async (canceled) => {

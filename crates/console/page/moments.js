@@ -71,7 +71,7 @@ export function writesPerSecond(region) {
 /** The newest first. @type {{ at: number, text: string, bad: boolean }[]} */
 export const moments = [];
 
-/** @type {Map<string, { leader: number | undefined, since: number }>} */
+/** Each Region's leader. `since` is unset until the page has seen a change. @type {Map<string, { leader: number | undefined, since: number | undefined }>} */
 const led = new Map();
 
 const EVENTS = {
@@ -201,13 +201,13 @@ function recordLeader(region, now) {
   const leader = leaderOf(region);
   const before = led.get(region.name);
   if (before && before.leader === leader?.id) return;
-  led.set(region.name, { leader: leader?.id, since: now });
+  led.set(region.name, { leader: leader?.id, since: before && now });
   if (!before) return;
   if (!leader) {
     add(now, `${region.name} has no leader`, true);
     return;
   }
-  const after = before.leader === undefined ? `, ${duration(now - before.since)} after the previous leader was lost` : '';
+  const after = before.leader === undefined && before.since !== undefined ? `, ${duration(now - before.since)} after the previous leader was lost` : '';
   add(now, `${region.name}/${leader.id} became leader in term ${leader.status?.term}${after}`, false);
 }
 

@@ -17,7 +17,8 @@ const MEANINGS = {
   KeyCreated: () => 'Creates the primary key',
   KeyReplicated: () => 'Creates the replica key',
   ReplicaAdded: ({ region }) => `Adds ${region} to the replicas`,
-  ReplicaConfirmed: ({ region }) => `Records that ${region} has the key material`,
+  // A replica also confirms imported material, of which it has received only the ID.
+  ReplicaConfirmed: ({ region }) => `Records the confirmation from ${region}`,
   ReplicaGone: ({ region }) => `Removes ${region} from the replicas`,
   FamilyRecordTaken: () => 'Applies the primary’s record',
   PrimaryMoveRequested: ({ region }) => `Requests that ${region} become the primary`,

@@ -213,7 +213,7 @@ async fn the_flows_work_by_keyboard() {
     activate(&mut page, "Replicate").await;
     page.expect_text("(held)").await;
     activate(&mut page, "Step").await;
-    page.expect_text("has the key material").await;
+    page.expect_text("Records the confirmation from").await;
     page.wait_until("the focus on Step", &has_focus("Step")).await;
     activate(&mut page, "Release").await;
     // Switch the Region, and connect a key store there.

@@ -69,3 +69,44 @@ async fn a_partition_is_drawn_at_both_ends() {
     page.wait_until("the past partition", &format!("{HATCHED} === 'us-east-1/1 ended,eu-west-1/1 ended'")).await;
     page.assert_no_errors();
 }
+
+/// Catches a double click that injects an outage twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_double_click_starts_one_outage() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    page.expect_text("is leader in term").await;
+    // Resolves when the cluster has answered both clicks.
+    page.evaluate(
+        "{ const button = named('button', 'Outage eu-west-1'); Promise.all([button.onclick(), button.onclick()]) }",
+    );
+    Client::of(&dev).control("POST", "faults", json!({ "fault": "hold" })).await;
+    page.expect_text_in(".faults", "transient states do not end").await;
+    assert_eq!(page.text(".faults").matches("Outage of eu-west-1").count(), 1);
+    page.assert_no_errors();
+}
+
+/// Catches an isolation that is renamed when the Region's nodes stop reporting it, in the list and in the event of its end.
+/// Also catches a first election that is said to follow the loss of a leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolation_is_cleared_under_its_own_name() {
+    const NAME: &str = "eu-west-1: cut from all other Regions";
+    let dev = keyrum_tests::Dev::start(&["--ephemeral"]).await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    page.press("Isolate eu-west-1").await;
+    page.expect_text_in(".faults", NAME).await;
+    for node in 1..=3 {
+        page.press(&format!("Kill eu-west-1/{node}")).await;
+        page.expect_text_in(".faults", &format!("Killed eu-west-1/{node}")).await;
+    }
+    page.press("Heal all").await;
+    page.expect_text_in(".moments", ": cleared").await;
+    let events = page.text(".moments");
+    assert!(events.contains(&format!("{NAME}: cleared")), "{events}");
+    assert!(!events.contains("in term 1, "), "{events}");
+    page.assert_no_errors();
+}

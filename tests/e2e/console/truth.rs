@@ -51,6 +51,9 @@ async fn a_text_file_is_imported_like_pasted_text() {
     choose_file(&mut page, &STANDARD.encode([7; 31])).await;
     page.submit().await;
     page.expect_text("needs 32 bytes, but the material has 31 bytes").await;
+    page.enter("Material", &"07".repeat(32)).await;
+    page.submit().await;
+    page.expect_text("needs 32 bytes in base64, but this looks like hexadecimal, which would give 48").await;
 
     let input = json!({ "Origin": "EXTERNAL", "KeySpec": "HMAC_256", "KeyUsage": "GENERATE_VERIFY_MAC" });
     let key = client.create_key(input).await;
@@ -136,6 +139,27 @@ async fn missing_and_expired_material_is_shown() {
     page.assert_no_errors();
 }
 
+/// Catches a replica that is said to have imported material, or to have had it, before its first import.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_replica_has_no_imported_material() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let key = client.create_key(json!({ "Origin": "EXTERNAL", "MultiRegion": true })).await;
+    import_material(&client, &key, 1, json!({ "ExpirationModel": "KEY_MATERIAL_DOES_NOT_EXPIRE" })).await;
+    client.call("ReplicateKey", json!({ "KeyId": key, "ReplicaRegion": "eu-west-1" })).await;
+    client.control("POST", "settle", json!({})).await;
+
+    page.go(&key_address(&key).replace(REGION, "eu-west-1"));
+    page.expect_text("Applies the primary’s record").await;
+    page.expect_text_in("[aria-label=Rotation]", "original").await;
+    let text = page.text("main");
+    assert!(text.contains("needs an import") && !text.contains("has the key material"), "{text}");
+    page.assert_no_errors();
+}
+
 /// Catches a dialog that sees a write which a lag hides from applications, and a plaintext that outlasts a failed Decrypt.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_encrypt_dialog_gets_what_an_application_gets() {
@@ -160,16 +184,24 @@ async fn the_encrypt_dialog_gets_what_an_application_gets() {
     page.assert_no_errors();
 }
 
-/// Catches a waiting period that seems to start now, although the primary has a replica.
+/// Catches a waiting period that seems to start now, although the primary has a replica, and a replica whose deletion is
+/// said to lose the data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primarys_deletion_waits_for_its_replicas() {
     let dev = small_cluster().await;
     let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
-    page.go(&key_address(&Client::of(&dev).create_family().await));
+    let primary = key_address(&Client::of(&dev).create_family().await);
+    page.go(&primary);
     page.press("Schedule deletion").await;
     page.expect_text_in("dialog", "starts after the last replica is deleted").await;
+
+    page.go(&primary.replace(REGION, "eu-west-1"));
+    page.press("Schedule deletion").await;
+    page.expect_text_in("dialog", "The waiting period starts now").await;
+    let dialog = page.text("dialog");
+    assert!(dialog.contains("other keys still can") && !dialog.contains("never"), "{dialog}");
     page.assert_no_errors();
 }
 
