@@ -37,6 +37,8 @@ pub(crate) struct Description {
     /// The roles, users and groups that the templates define, to which a state may refer. Each definition is the index of
     /// its stack in the catalog.
     pub(crate) template_holders: Holders<usize>,
+    /// The custom resources that are still to be judged by what others allow their roles.
+    pub(crate) unseen_code: Vec<UnseenCode>,
     /// The organization of the Terraform states, if it is to be loaded.
     pub(crate) organization: Option<Organization>,
     /// The files in Keyrum's or local-kms's format.
@@ -45,6 +47,16 @@ pub(crate) struct Description {
     pub(crate) catalog: Catalog,
     /// The list of the stacks' loaded and skipped resources, for the user.
     pub(crate) summary: String,
+}
+
+/// A custom resource whose roles' own policies let it change nothing.
+pub(crate) struct UnseenCode {
+    /// The index of its stack in the catalog.
+    pub(crate) stack: usize,
+    pub(crate) id: String,
+    pub(crate) at: Position,
+    /// The roles as the templates define them, by ARN.
+    pub(crate) roles: BTreeMap<String, Role>,
 }
 
 /// A file that only lists keys.
@@ -156,6 +168,7 @@ impl Description {
         self.catalog.append(other.catalog);
         self.summary += &other.summary;
         self.template_holders.append(&mut other.template_holders);
+        self.unseen_code.append(&mut other.unseen_code);
         self.organization = self.organization.take().or(other.organization);
 
         self.identities.append(&mut other.identities);

@@ -166,8 +166,7 @@ pub(crate) fn read(
     let mut stack_files = StackFiles::read(defaults.policy.data.as_deref().filter(|_| has_stacks))?;
     if !templates.is_empty() {
         let home = (defaults.account, defaults.region);
-        let is_named = |arn: &str| outside_templates.contains(arn);
-        let translated = template::translate(&templates, home, defaults.parameters, &mut stack_files, &is_named);
+        let translated = template::translate(&templates, home, defaults.parameters, &mut stack_files);
         description.append(translated.map_err(|Problem { at, text, .. }| invalid_text(&at, text))?);
     } else if !defaults.parameters.is_empty()
         && let Some(first) = sources.first()
@@ -183,6 +182,7 @@ pub(crate) fn read(
 
     description.adopt_detached_policies();
     description.settle_assumed_keys();
+    template::handler_roles::note_gaps(&mut description, &|arn| outside_templates.contains(arn));
     check(&description, defaults)?;
     scan_included_templates(&mut mentioned, &description, sources);
     description.catalog.role_entries = mentioned.into_entries(&description);

@@ -54,6 +54,7 @@ mod dependencies;
 mod derived;
 mod document;
 mod functions;
+pub(crate) mod handler_roles;
 mod handlers;
 mod identities;
 mod imports;
@@ -147,13 +148,11 @@ fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -
 
 /// Translates one or more templates. A stack that names no account or Region gets the default ones. `parameters` are
 /// the names and values of `--seed-parameter`. `files` remembers across starts which file each stack came from.
-/// `is_named_elsewhere` tells whether a seed file of another kind names a role's ARN.
 pub(crate) fn translate(
     sources: &[TemplateSource<'_>],
     (default_account, default_region): (AccountId, &Region),
     parameters: &[(String, String)],
     files: &mut StackFiles,
-    is_named_elsewhere: &dyn Fn(&str) -> bool,
 ) -> Result<Description> {
     let overrides = Overrides::new(parameters);
     let mut report = Report::default();
@@ -163,7 +162,7 @@ pub(crate) fn translate(
     // An attempt stops at its first missing value, and `list_all` extends that error to all of them.
     let mut first_problem = None;
     let translation = loop {
-        let problem = match translate_stacks(&stacks, &overrides, default_region, is_named_elsewhere, report.clone()) {
+        let problem = match translate_stacks(&stacks, &overrides, default_region, report.clone()) {
             Ok(translation) => break translation,
             Err(problem) => missing::list_all(&Evaluator::new(&stacks, &overrides), problem),
         };
@@ -266,7 +265,6 @@ fn translate_stacks(
     stacks: &[Stack],
     overrides: &Overrides<'_>,
     default_region: &Region,
-    is_named_elsewhere: &dyn Fn(&str) -> bool,
     mut report: Report,
 ) -> Result<Description> {
     let evaluator = Evaluator::new(stacks, overrides);
@@ -282,8 +280,8 @@ fn translate_stacks(
     // would not report that failure, so each gets a new evaluator.
     unread::note_gaps(&Evaluator::new(stacks, overrides), &mut report);
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
-    let permissions = Permissions { identities: &state, keys: &keys.wanted_keys, is_named_elsewhere };
-    custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &permissions, &mut report);
+    let unseen_code =
+        custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &Permissions(&state), &mut report);
     consumers::note_data_copies(&Evaluator::new(stacks, overrides), &mut report);
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);
 
@@ -293,6 +291,7 @@ fn translate_stacks(
         wanted_keys: keys.wanted_keys,
         identities,
         template_holders,
+        unseen_code,
         organization: None,
         key_lists: Vec::new(),
         catalog: report.catalog,

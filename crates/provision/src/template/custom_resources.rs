@@ -12,12 +12,14 @@ use std::collections::BTreeSet;
 use keyrum_control::failover::{GapKind, Note};
 
 use super::functions::{Evaluator, Scope};
+use super::handler_roles::{ROLE_EFFECT, gap_reason};
 use super::handlers::{Permissions, may_be_change};
 use super::node::{TemplateNode, Value};
 use super::report::Report;
 use super::resource::is_valid_type;
 use super::stacks::Resource;
 use crate::catalog::{ALIAS, KEY, REPLICA_KEY};
+use crate::description::UnseenCode;
 use crate::skip::{Harmless, Skip};
 use crate::unread::Rule;
 
@@ -96,12 +98,18 @@ pub(super) fn is_custom(kind: &str) -> bool {
     is_third_party || kind == "AWS::CloudFormation::CustomResource"
 }
 
-/// Adds a gap to the report for each custom resource that could matter. The keys must have been translated.
-pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, permissions: &Permissions<'_>, report: &mut Report) {
+/// Adds a gap to the report for each custom resource that could matter, and returns those that are harmless unless
+/// others allow their roles more. The keys must have been translated.
+pub(super) fn note_gaps<'a>(
+    evaluator: &'a Evaluator<'a>,
+    permissions: &Permissions<'_>,
+    report: &mut Report,
+) -> Vec<UnseenCode> {
     let loaded = report.resources.values().flat_map(|resources| resources.values());
     let keys = loaded.filter(|resource| [KEY, REPLICA_KEY].contains(&resource.kind.as_str()));
     let key_ids = BTreeSet::from_iter(keys.filter_map(|key| Some(key.arn.rsplit_once('/')?.1.to_owned())));
 
+    let mut unseen_code = Vec::new();
     for (scope, resource) in evaluator.resources() {
         let Resource { id, kind, node, .. } = resource;
         if !is_custom(kind) || !scope.is_deployed(node).unwrap_or(true) {
@@ -115,26 +123,34 @@ pub(super) fn note_gaps<'a>(evaluator: &'a Evaluator<'a>, permissions: &Permissi
 
         let text = text_of(scope, resource);
         let keys = Vec::from_iter(key_ids.iter().filter(|id| text.contains(*id)).cloned());
-        let effects = effects_of(scope, resource, &text, !keys.is_empty(), permissions);
+        let effects = match effects_of(scope, resource, &text, !keys.is_empty()) {
+            Some(effects) => effects,
+            None if let Some(roles) = permissions.harmless_roles(scope, resource) => {
+                unseen_code.push(UnseenCode { stack: resource.stack, id: id.clone(), at: node.at.clone(), roles });
+                continue;
+            }
+            None => vec![(GapKind::Permissions, ROLE_EFFECT)],
+        };
         if effects.is_empty() {
             report.skip_in(resource.stack, id, &node.at, Skip::harmless(Harmless::NotAboutKms));
         }
         for (kind, effect) in effects {
-            let reason = format!("The custom resource {id} may {effect}, and Keyrum does not run it");
+            let reason = gap_reason(id, effect);
             let keys = if kind == GapKind::Permissions { Vec::new() } else { keys.clone() };
             report.skip_in(resource.stack, id, &node.at, Skip::gap(kind, reason).with(|gap| gap.keys = keys));
         }
     }
+    unseen_code
 }
 
-/// Returns what a custom resource may do, each with what that leaves unknown. `text` is that of [`text_of`].
+/// Returns what a custom resource may do, each with what that leaves unknown, or `None` if only its roles can tell.
+/// `text` is that of [`text_of`].
 fn effects_of(
     scope: Scope<'_>,
     resource: &Resource,
     text: &str,
     names_key: bool,
-    permissions: &Permissions<'_>,
-) -> Vec<(GapKind, &'static str)> {
+) -> Option<Vec<(GapKind, &'static str)>> {
     let stated = stated_calls(scope, resource);
     let changes = Vec::from_iter(stated.iter().flatten().filter(|call| may_be_change(&call.service, &call.action)));
     let words = match &stated {
@@ -145,7 +161,7 @@ fn effects_of(
     let named = CALLS.iter().filter(|(.., calls)| calls.iter().any(|call| words.contains(call)));
     let effects = Vec::from_iter(named.map(|(kind, effect, _)| (*kind, *effect)));
 
-    if !effects.is_empty() || (stated.is_some() && changes.is_empty()) {
+    Some(if !effects.is_empty() || (stated.is_some() && changes.is_empty()) {
         effects
     } else if changes.iter().any(|call| call.service == "kms") {
         vec![(GapKind::KeySettings, "change or delete a key")]
@@ -156,11 +172,9 @@ fn effects_of(
             (GapKind::Key, "replicate the key that it refers to"),
             (GapKind::KeySettings, "change the key that it refers to"),
         ]
-    } else if permissions.is_harmless(scope, resource) {
-        Vec::new()
     } else {
-        vec![(GapKind::Permissions, "change keys or permissions with the role of its function")]
-    }
+        return None;
+    })
 }
 
 /// Returns the calls of CDK's AwsCustomResource, which can have any type. Returns `None` for another resource, and if a

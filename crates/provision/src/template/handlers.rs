@@ -3,19 +3,18 @@
 //! The *handler* is the Lambda function that the resource's `ServiceToken` names. It can do only what its role may do. It
 //! is therefore harmless if the templates show that role, and its policies allow none of the [`CHANGES`] and no other way to
 //! act. If it may invoke further functions or state machines, as the framework of CDK's `Provider` does, those must be
-//! harmless too. Here, a state machine counts as a function.
+//! harmless too. Here, a state machine counts as a function. `handler_roles` adds what others allow those roles.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{Element, RawPolicy, RawStatement};
-use keyrum_state::{Identity, PolicyArn, Role, State};
+use keyrum_state::{PolicyArn, Role, State};
 use keyrum_types::account_id_of;
 
 use super::functions::Scope;
 use super::node::TemplateNode;
 use super::policy::PLACEHOLDER_PREFIX;
 use super::stacks::Resource;
-use crate::description::WantedKey;
 
 /// The actions that can change a verdict, or that have something else act with other permissions.
 const CHANGES: &str = include_str!("changing_actions.txt");
@@ -44,12 +43,7 @@ const INVOKING_TEMPLATES: [&str; 5] = [
 const STATE_MACHINE: &str = "AWS::StepFunctions::StateMachine";
 
 /// What the templates allow their roles.
-pub(super) struct Permissions<'a> {
-    pub(super) identities: &'a State,
-    pub(super) keys: &'a [WantedKey],
-    /// Whether a state or a list of keys names a role's ARN. Their policies are not loaded yet.
-    pub(super) is_named_elsewhere: &'a dyn Fn(&str) -> bool,
-}
+pub(super) struct Permissions<'a>(pub(super) &'a State);
 
 /// Returns whether an SDK's call, in lowercase, may be one of the [`CHANGES`], or runs other code. SDKs and policies name
 /// most services differently, so only those of keys and permissions are compared.
@@ -59,7 +53,7 @@ pub(super) fn may_be_change(service: &str, call: &str) -> bool {
     call == "invoke" || changes.any(|(own, name)| name.eq_ignore_ascii_case(call) && is_of_service(own))
 }
 
-fn allows_change(statement: RawStatement<'_>) -> bool {
+pub(super) fn allows_change(statement: RawStatement<'_>) -> bool {
     statement.is_allow() && CHANGES.split_whitespace().any(|action| statement.covers_action(action))
 }
 
@@ -86,84 +80,57 @@ fn invoked_function<'a>(scope: Scope<'a>, resource: &str) -> Option<(Scope<'a>, 
 }
 
 impl Permissions<'_> {
-    /// Returns whether a custom resource's handler is known to change nothing.
-    pub(super) fn is_harmless(&self, scope: Scope<'_>, resource: &Resource) -> bool {
+    /// Returns the roles that a custom resource's handler can use, by ARN, if their own policies let them change nothing.
+    pub(super) fn harmless_roles(&self, scope: Scope<'_>, resource: &Resource) -> Option<BTreeMap<String, Role>> {
         let token = scope.text_property(resource, "ServiceToken").ok().flatten();
         let mut pending = vec![token.and_then(|arn| function_with_arn(scope, &arn))];
-        let mut visited = BTreeSet::new();
+        let (mut visited, mut roles) = (BTreeSet::new(), BTreeMap::new());
 
         while let Some(found) = pending.pop() {
-            let Some((scope, function)) = found else {
-                return false;
-            };
+            let (scope, function) = found?;
             if !visited.insert((function.stack, &function.id)) {
                 continue;
             }
-            let Some(policies) = self.policies_of(scope, function) else {
-                return false;
-            };
+            let (arn, role) = self.role_of(scope, function)?;
+            roles.insert(arn, role.clone());
 
-            for statement in policies.iter().flat_map(RawPolicy::statements) {
+            for statement in self.policies_of(role)?.iter().flat_map(RawPolicy::statements) {
                 let invokes = statement.is_allow() && INVOCATIONS.iter().any(|action| statement.covers_action(action));
                 if allows_change(statement) || (invokes && statement.has(Element::NotResource)) {
-                    return false;
+                    return None;
                 }
                 if invokes {
                     pending.extend(statement.strings(Element::Resource).map(|arn| invoked_function(scope, arn)));
                 }
             }
         }
-        true
+        Some(roles)
     }
 
-    /// Returns the policies of a function's role, or `None` if they may not be all that it can do.
-    fn policies_of(&self, scope: Scope<'_>, function: &Resource) -> Option<Vec<RawPolicy>> {
+    /// Returns a function's role and its ARN, or `None` if the templates do not show all of its policies.
+    fn role_of(&self, scope: Scope<'_>, function: &Resource) -> Option<(String, &Role)> {
         let property = if function.kind == STATE_MACHINE { "RoleArn" } else { "Role" };
         let arn = match scope.text_property(function, property).ok()? {
             Some(arn) => arn,
             None => scope.iam_name(scope.stack.resources.get(&format!("{}Role", function.id))?).ok()?.arn,
         };
-        let Role { policies, iam, .. } = self.identities.role(account_id_of(&arn)?, arn.rsplit('/').next()?)?;
+        let role = self.0.role(account_id_of(&arn)?, arn.rsplit('/').next()?)?;
+        (!may_invoke_through_sam(scope, function)).then_some((arn, role))
+    }
 
-        if self.is_admitted_elsewhere(&arn) || may_invoke_through_sam(scope, function) {
-            return None;
-        }
-
+    /// Returns a role's policies, or `None` if one is unknown.
+    fn policies_of(&self, Role { policies, iam, .. }: &Role) -> Option<Vec<RawPolicy>> {
         let is_harmless = |arn: &str| {
             PolicyArn::parse(arn).is_some_and(|it| it.account.is_none() && HARMLESS_POLICIES.contains(&it.name))
         };
         let attached = iam.attached.iter().filter(|arn| !is_harmless(arn)).map(|arn| {
             // Keyrum has at most a part of an AWS managed policy.
             PolicyArn::parse(arn)?.account?;
-            self.identities.managed_policy_document(arn).map(|document| document.text())
+            self.0.managed_policy_document(arn).map(|document| document.text())
         });
         let inline = policies.values().map(|document| Some(document.text()));
         inline.chain(attached).map(|text| RawPolicy::parse(text?)).collect()
     }
-
-    /// Returns whether a key policy may let a role change a key, or a trust policy lets it become another role. Neither needs
-    /// a permission in the role's own policies.
-    fn is_admitted_elsewhere(&self, arn: &str) -> bool {
-        let mut key_policies = self.keys.iter().filter_map(|key| RawPolicy::parse(key.policy.as_deref()?));
-        let admits = |policy: RawPolicy| policy.statements().any(|it| allows_change(it) && may_apply_to(it, arn));
-        let trusts = |identity: &Identity| matches!(identity, Identity::Role(role) if self.identities.trust_policy_document(role).contains(&format!("{arn}\"")));
-        (self.is_named_elsewhere)(arn)
-            || key_policies.any(admits)
-            || self.identities.identities().any(|record| trusts(&record.identity))
-    }
-}
-
-/// Returns whether a key policy's statement may apply to a role's own request.
-fn may_apply_to(statement: RawStatement<'_>, arn: &str) -> bool {
-    let is_public = statement.value(Element::Principal) == "*" || statement.aws_principals().any(|it| it == "*");
-    let excludes_role = |(operator, key, values): (&str, &str, Vec<String>)| {
-        let is_positive = ["StringEquals", "StringLike", "ArnEquals", "ArnLike"].contains(&operator);
-        let names_others = || values.iter().all(|it| it != arn && !it.contains(['*', '?', '$']));
-        is_positive
-            && (key.eq_ignore_ascii_case("kms:ViaService")
-                || key.eq_ignore_ascii_case("aws:PrincipalArn") && names_others())
-    };
-    statement.aws_principals().any(|it| it == arn) || is_public && !statement.conditions().any(excludes_role)
 }
 
 /// Returns whether SAM may let a function run other code, through permissions that Keyrum does not generate.

@@ -20,12 +20,14 @@ fn describe(path: &Path, text: Option<&str>, parameters: &[&str]) -> String {
     let home = ("111122223333".parse().unwrap(), &"us-east-1".parse().unwrap());
     let source = SeedSource::from(path.to_owned());
     let sources = [TemplateSource { source: &source, text: text.map(str::to_owned) }];
-    let contents = match translate(&sources, home, &parameters, &mut StackFiles::default(), &|_| false) {
+    let mut contents = match translate(&sources, home, &parameters, &mut StackFiles::default()) {
         Ok(translated) => translated,
         Err(Problem { at, text, .. }) => {
             return format!("{}:{}: {text}", at.file.display(), at.line);
         }
     };
+
+    handler_roles::note_gaps(&mut contents, &|_| false);
 
     let mut text = contents.summary;
     for (at, warning) in contents.catalog.warnings {

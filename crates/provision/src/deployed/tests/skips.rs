@@ -252,3 +252,47 @@ fn a_plan_that_may_take_the_last_allow_is_a_gap() {
         check(&plan_of(&Vec::from_iter(tree.chain(changes))), &[expected]);
     }
 }
+
+/// Catches a template's custom resource that counts as harmless, although a file of another format lets its role act.
+#[test]
+fn any_file_can_make_a_custom_resource_a_gap() {
+    let function = json!({ "Code": { "S3Key": "a.zip" }, "Role": { "Fn::GetAtt": ["Access", "Arn"] } });
+    let template = json!({ "Resources": {
+        "Access": { "Type": "AWS::IAM::Role", "Properties": { "RoleName": "handler", "AssumeRolePolicyDocument": trust() } },
+        "Fn": { "Type": "AWS::Lambda::Function", "Properties": function },
+        "It": { "Type": "Custom::Thing", "Properties": { "ServiceToken": { "Fn::GetAtt": ["Fn", "Arn"] } } },
+    } });
+
+    let public = |action| json!({ "Statement": { "Effect": "Allow", "Principal": { "AWS": "*" }, "Action": action, "Resource": "*" } });
+    let key = |action| {
+        raw_state(&[("aws_kms_key", "k", json!({ "arn": key_arn("us-east-1"), "policy": public(action).to_string() }))])
+    };
+    let list = |action| json!({ "keys": [{ "id": ID, "policy": public(action) }] }).to_string();
+    let role = |principal| {
+        let statement = json!({ "Effect": "Allow", "Action": "sts:AssumeRole", "Principal": { "AWS": principal } });
+        let trust = json!({ "Statement": statement }).to_string();
+        raw_state(&[("aws_iam_role", "app", json!({ "arn": ROLE, "name": "app", "assume_role_policy": trust }))])
+    };
+    let own_key = ("aws_kms_key", "k", json!({ "arn": key_arn("us-east-1").replace("111122223333", "000000000000") }));
+    let attached = |name| {
+        let document = json!({ "Statement": { "Effect": "Allow", "Action": "kms:*", "Resource": "*" } }).to_string();
+        raw_state(&[
+            own_key.clone(),
+            ("aws_iam_role_policy", "p", json!({ "role": name, "name": "p", "policy": document })),
+        ])
+    };
+
+    for (other_file, is_gap) in [
+        (key("kms:*"), true),
+        (key("kms:Decrypt"), false),
+        (list("kms:*"), true),
+        (list("kms:Decrypt"), false),
+        (role("*"), true),
+        (role("111122223333"), false),
+        (attached("handler"), true),
+        (attached("other"), false),
+    ] {
+        let gap = if is_gap { "The custom resource It may" } else { "!The custom resource" };
+        check(&[template.to_string(), other_file], &["skipped It", gap]);
+    }
+}
