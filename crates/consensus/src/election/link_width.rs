@@ -50,18 +50,18 @@ impl Inner {
         Some(first.transmit_time(sample().await.unwrap_or(first)))
     }
 
-    /// Returns the time in which this node transmits the test batch to enough of `nodes` for a quorum, if it can.
-    pub(crate) async fn quorum_transmit_time(&self, mut nodes: BTreeSet<NodeId>) -> Option<Duration> {
-        let me = self.config.node;
-        nodes.remove(&me);
+    /// Tests the links to `nodes` at once, and returns the transmit times of those that are wide enough.
+    pub(crate) async fn transmit_times(&self, mut nodes: BTreeSet<NodeId>) -> BTreeMap<NodeId, Duration> {
+        nodes.remove(&self.config.node);
         let test_link = |node| async move { Some((node, self.transmit_time(node).await?)) };
-        let times = BTreeMap::from_iter(join_all(nodes.into_iter().map(test_link)).await.into_iter().flatten());
+        join_all(nodes.into_iter().map(test_link)).await.into_iter().flatten().collect()
+    }
 
-        let voters = self.voter_sets();
-        let reaches_quorum = |limit: &Duration| {
-            voters.is_quorum(|node| node == me || times.get(&node).is_some_and(|time| time <= limit))
-        };
-        times.values().copied().filter(reaches_quorum).min()
+    /// Returns the time in which this node transmits the test batch to a quorum over these links, if it can.
+    pub(crate) fn quorum_transmit_time(&self, times: &BTreeMap<NodeId, Duration>) -> Option<Duration> {
+        let (me, voters) = (self.config.node, self.voter_sets());
+        let is_within = |node, limit| node == me || times.get(&node).is_some_and(|time| *time <= limit);
+        times.values().copied().filter(|limit| voters.is_quorum(|node| is_within(node, *limit))).min()
     }
 }
 

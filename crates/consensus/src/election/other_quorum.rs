@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use keyrum_types::NodeId;
 use tokio::time::sleep;
 
@@ -69,10 +68,11 @@ impl Inner {
     }
 
     /// Has every voter except `leader` probe itself, and returns those that can elect a leader and commit without it.
-    /// Only this node and the voters that respond to it are considered.
+    /// Only this node and the voters that respond to its ping are considered, so a paused voter delays it little.
     pub(crate) async fn probe_quorum_without(&self, leader: NodeId) -> Option<BTreeSet<NodeId>> {
         let (peers, query) = (&self.other_voters() - &BTreeSet::from([leader]), Query::ProbeWithout(leader));
-        let responses = self.directory.query_all(peers, &query, PEER_PROBE_TIMEOUT);
+        let ask = |responding| self.directory.query_all(responding, &query, PEER_PROBE_TIMEOUT);
+        let responses = async { ask(self.ping(peers).await.reaches.unwrap_or_default()).await };
         let (own, responses) = tokio::join!(self.probe_without(leader), responses);
 
         let peers = responses.into_iter().filter_map(|(node, response)| match response {

@@ -82,7 +82,7 @@ impl Inner {
                     let _ = timeout(CHECK_INTERVAL, self.transfer_leadership(successors)).await;
                 }
                 Decision::GiveWay(plan) => {
-                    self.give_way(now.term, &plan).await;
+                    self.give_way(now.term, &plan, &mut recent).await;
                     earlier_attempts += 1;
                 }
             }
@@ -104,13 +104,14 @@ impl Inner {
     /// Probes this node and its followers. Commits are stalled if an entry of `awaited` still waits after that.
     async fn gather_evidence(&self, awaited: Progress, earlier_attempts: u32) -> Evidence {
         let started = Instant::now();
-        let (quorum, own_probe) = tokio::join!(self.ask_for_quorum(), self.probe(BTreeSet::new()));
-        let quorum = quorum.unwrap_or_default();
+        // On a narrow link, a later test batch would prolong the wait for the entries in flight.
+        let (own_probe, own_links) = (self.probe(BTreeSet::new()), self.transmit_times(self.other_voters()));
+        let (quorum, own_probe, mut own_links) = tokio::join!(biased; self.ask_for_quorum(), own_probe, own_links);
+        let (quorum, has_disk) = (quorum.unwrap_or_default(), ProbedNode::from(own_probe).can_acknowledge);
+        own_links.retain(|node, _| has_disk && quorum.contains(node));
 
         let query = Query::TransmitTime(quorum.clone());
-        let their_links = self.directory.query_all(quorum.clone(), &query, PEER_PROBE_TIMEOUT);
-        let usable = if ProbedNode::from(own_probe).can_acknowledge { quorum.clone() } else { BTreeSet::new() };
-        let (responses, own_transmit_time) = tokio::join!(biased; their_links, self.quorum_transmit_time(usable));
+        let responses = self.directory.query_all(quorum.clone(), &query, PEER_PROBE_TIMEOUT).await;
         let transmit_times = responses.into_iter().filter_map(|(node, response)| match response {
             QueryResponse::TransmitTime(time) => Some((node, time?)),
             _ => None,
@@ -123,20 +124,20 @@ impl Inner {
             is_stalled: Progress::of(self).still_awaits(awaited) && !planted::is(Bug::StalledLeaderStays),
             quorum,
             transmit_times: transmit_times.collect(),
-            own_transmit_time,
+            own_transmit_time: self.quorum_transmit_time(&own_links),
             probe_time: started.elapsed(),
             earlier_attempts,
         }
     }
 
     /// Executes the plan. Ends it early if its quorum is gone, because perhaps only this node's log can then win.
-    async fn give_way(&self, term: u64, plan: &Plan) {
+    async fn give_way(&self, term: u64, plan: &Plan, recent: &mut VecDeque<Progress>) {
         tracing::warn!(region = %self.config.region, node = self.config.node,
             "this leader cannot commit, but other nodes can, so it is pausing its messages until they elect a leader");
         self.abstain(term, plan.abstention);
         let stages = async {
             self.fall_silent(term, plan).await;
-            while self.directory.gate.is_abstaining() {
+            while self.directory.gate.is_abstaining() && !detect_stall(recent, Progress::of(self)) {
                 self.wait_for_check().await;
             }
         };

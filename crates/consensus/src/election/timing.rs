@@ -16,7 +16,7 @@ const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 pub(crate) const VOTE_HOLD_MAX: Duration = Duration::from_millis(700);
 
 /// The longest supported round trip, whatever the election timeout.
-pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 /// How long a peer may take to respond to a query from memory, including the time to connect.
 pub(super) const QUERY_TIMEOUT: Duration = ROUND_TRIP_MAX.saturating_mul(2);

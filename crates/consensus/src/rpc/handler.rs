@@ -167,7 +167,9 @@ pub(crate) async fn handle_query(inner: &Inner, query: Query) -> QueryResponse {
         Query::VoteHold => QueryResponse::VoteHold(inner.config.timing.vote_hold()),
         Query::QuorumWithout(leader) => QueryResponse::Quorum(Box::pin(inner.probe_quorum_without(leader)).await),
         Query::ProbeWithout(leader) => QueryResponse::Probed(Box::pin(inner.probe_without(leader)).await),
-        Query::TransmitTime(nodes) => QueryResponse::TransmitTime(Box::pin(inner.quorum_transmit_time(nodes)).await),
+        Query::TransmitTime(nodes) => {
+            QueryResponse::TransmitTime(inner.quorum_transmit_time(&Box::pin(inner.transmit_times(nodes)).await))
+        }
         Query::Ping(nodes) => QueryResponse::Probed(Box::pin(inner.ping(nodes)).await),
         Query::Abstain(term, length) => {
             inner.abstain(term, length);

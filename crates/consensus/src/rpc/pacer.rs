@@ -20,6 +20,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
+use crate::election::timing::ROUND_TRIP_MAX;
+
 const BATCH_BYTES_MIN: usize = 8 << 10;
 pub(crate) const BATCH_BYTES_MAX: usize = 512 << 10;
 const _: () = assert!(BATCH_BYTES_MIN <= BATCH_BYTES_MAX);
@@ -79,7 +81,8 @@ impl Pacer {
         bytes: usize,
         timeout: Duration,
     ) -> Result<A, CallError> {
-        let ((response, storing), elapsed) = if bytes > 0 && self.was_batch_slow {
+        let is_timed = bytes > 0 && self.was_batch_slow;
+        let ((response, storing), elapsed) = if is_timed {
             self.send(peer, RpcKind::Append, &(batch, true), bytes, timeout).await?
         } else {
             let (response, elapsed) = self.send(peer, RpcKind::Append, batch, bytes, timeout).await?;
@@ -88,6 +91,12 @@ impl Pacer {
 
         let on_link = elapsed.saturating_sub(storing);
         self.adapt(bytes, on_link);
+        // No supported round trip takes that long, so the link is narrow. Entries that arrive after their call has timed out
+        // can make the election of a successor fail, so the timeout grows in advance.
+        if is_timed && on_link > ROUND_TRIP_MAX {
+            self.batch_bytes = BATCH_BYTES_MIN;
+            self.timeout.record_timeout(on_link);
+        }
         self.timeout.record_success(on_link);
         Ok(response)
     }

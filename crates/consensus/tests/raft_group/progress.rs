@@ -446,12 +446,24 @@ async fn a_follower_with_wide_links_succeeds_a_leader_that_gives_way() {
         cluster.inject(narrow_follower.node(), bandwidth("48kbit"));
         followers.iter().for_each(|group| cluster.inject(group.node(), Fault::SlowDisk { by_ms: 1050 }));
 
-        // The manual allows 15 s to notice the stall, which begins when a write has taken 4 s, and 15 s for the change.
-        // The last write ends within those 34 s.
+        // The manual allows 15 s to notice the stall, and 15 s for the change.
         let interval = Duration::from_millis(250);
-        assert!(failed_writes(&old_leader, 119, interval, 4000).await > 0);
+        assert!(failed_writes(&old_leader, 104, interval, 4000).await > 0);
         assert!(followers.iter().any(Group::is_leader), "node {} is narrow", narrow_follower.node());
     }
+}
+
+/// Catches a leader that gives way late, because its followers wait for the whole probe of one that does not respond.
+#[tokio::test(start_paused = true)]
+async fn a_silent_follower_does_not_delay_giving_way() {
+    let cluster = Cluster::with_nodes(5);
+    let (old_leader, followers) = start(&cluster).await;
+    cluster.inject(old_leader.node(), bandwidth("32kbit"));
+    cluster.inject(followers[0].node(), Fault::Cut { with: FaultScope::Nodes, direction: Direction::Both });
+
+    // The last write ends within the manual's 30 s.
+    assert!(failed_writes(&old_leader, 100, Duration::from_millis(250), 4000).await > 0);
+    assert!(followers.iter().any(Group::is_leader));
 }
 
 /// Catches a leader's latency that counts as a narrow link, although only the disks are overloaded.
