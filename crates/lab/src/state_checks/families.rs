@@ -97,19 +97,25 @@ fn check_roster(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(), Findin
     let roster = state.family(primary.reference()).into_iter().flat_map(|family| family.roster.keys());
     let replicas = BTreeSet::from_iter(roster.filter(|listed| *listed != region));
 
-    let unlisted =
-        members.iter().map(|(state, _)| state.region()).find(|other| *other != region && !replicas.contains(other));
-    let problem = match (primary.state, unlisted) {
-        (_, Some(other)) => format!("does not list its replica in {other}"),
-        (KeyState::PendingDeletion, _) if !replicas.is_empty() => {
-            format!("is PendingDeletion, although it lists replicas in {}", list(&replicas))
+    let others = members.iter().map(|(state, _)| state.region()).filter(|other| *other != region);
+    match roster_problem(primary.state, &replicas, &others.collect()) {
+        Some(problem) => violation(format_args!("the primary of multi-Region key {id} in {region} {problem}")),
+        None => Ok(()),
+    }
+}
+
+/// Returns how a primary's `listed` replicas contradict its state or the `existing` ones, if they do.
+fn roster_problem(state: KeyState, listed: &BTreeSet<&Region>, existing: &BTreeSet<&Region>) -> Option<String> {
+    match (state, existing.difference(listed).next()) {
+        (_, Some(other)) => Some(format!("does not list its replica in {other}")),
+        (KeyState::PendingDeletion, _) if !listed.is_empty() => {
+            Some(format!("is PendingDeletion, although it lists replicas in {}", list(listed)))
         }
-        (KeyState::PendingReplicaDeletion, _) if replicas.is_empty() => {
-            "is PendingReplicaDeletion, although it lists no replica, so it will never be deleted".to_owned()
+        (KeyState::PendingReplicaDeletion, _) if listed.is_empty() => {
+            Some("is PendingReplicaDeletion, although it lists no replica, so it will never be deleted".to_owned())
         }
-        _ => return Ok(()),
-    };
-    violation(format_args!("the primary of multi-Region key {id} in {region} {problem}"))
+        _ => None,
+    }
 }
 
 /// Checks that no member has gone back in its primaries' order since the Region's state was `before`. `members` are
@@ -278,6 +284,29 @@ impl SharedProperties {
             on_demand_count: rotation.on_demand_count,
             rotations: rotation.rotations,
             has_pending_rotation: rotation.pending.is_some(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a primary that passes although it omits a replica, or waits for the wrong deletion.
+    #[test]
+    fn a_roster_must_fit_the_replicas_and_the_state() {
+        let region = "eu-west-1".parse().unwrap();
+        let (none, one) = (BTreeSet::new(), BTreeSet::from([&region]));
+        for (state, listed, existing, is_wrong) in [
+            (KeyState::Enabled, &none, &one, true),
+            // The replica's creation or the news of its deletion is still on its way.
+            (KeyState::Enabled, &one, &none, false),
+            (KeyState::PendingDeletion, &one, &one, true),
+            (KeyState::PendingDeletion, &none, &none, false),
+            (KeyState::PendingReplicaDeletion, &none, &none, true),
+            (KeyState::PendingReplicaDeletion, &one, &one, false),
+        ] {
+            assert_eq!(roster_problem(state, listed, existing).is_some(), is_wrong, "{state:?} with {listed:?}");
         }
     }
 }
