@@ -106,15 +106,21 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     if not _needs_changes(given):
         return
 
-    if given is None:
+    if event == "os.posix_spawn":
+        # CPython already holds the inherited environment too, and a change could move it.
+        _require_complete(arguments[0], os.environ if given is None else given)
+    elif given is None:
         _lend(_changes(os.environ))
-    elif event == "os.exec":
+    else:
         # This call replaces the process or raises, so the audited one never runs.
         with _as_starting():
             execve(arguments[0], arguments[1], _completed(given))  # noqa: S606
-    elif _completed(given) != _decoded(given):
+
+
+def _require_complete(program: Any, environment: Mapping[Any, Any]) -> None:
+    if _completed(environment) != _decoded(environment):
         raise KeyrumError(
-            f"{os.fsdecode(arguments[0])} was not started, because its environment would let it call AWS, and Keyrum "
+            f"{os.fsdecode(program)} was not started, because its environment would let it call AWS, and Keyrum "
             "cannot change that of a function from `from os import ...`. Call it as `os.posix_spawn` or "
             "`os.posix_spawnp`, or use `subprocess`"
         )
