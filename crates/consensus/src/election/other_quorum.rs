@@ -71,7 +71,7 @@ impl Inner {
     /// Only this node and the voters that respond to its ping are considered, so a paused voter delays it little.
     pub(crate) async fn probe_quorum_without(&self, leader: NodeId) -> Option<BTreeSet<NodeId>> {
         let (peers, query) = (&self.other_voters() - &BTreeSet::from([leader]), Query::ProbeWithout(leader));
-        let ask = |responding| self.directory.query_all(responding, &query, PEER_PROBE_TIMEOUT);
+        let ask = |responding| self.directory.query_all(responding, &query, PEER_PROBE_TIMEOUT - QUERY_TIMEOUT);
         let responses = async { ask(self.ping(peers).await.reaches.unwrap_or_default()).await };
         let (own, responses) = tokio::join!(self.probe_without(leader), responses);
 

@@ -105,7 +105,8 @@ impl Inner {
     async fn gather_evidence(&self, awaited: Progress, earlier_attempts: u32) -> Evidence {
         let started = Instant::now();
         // On a narrow link, a later test batch would prolong the wait for the entries in flight.
-        let (own_probe, own_links) = (self.probe(BTreeSet::new()), self.transmit_times(self.other_voters()));
+        let tested = if self.is_disk_hung() { BTreeSet::new() } else { self.other_voters() };
+        let (own_probe, own_links) = (self.probe(BTreeSet::new()), self.transmit_times(tested));
         let (quorum, own_probe, mut own_links) = tokio::join!(biased; self.ask_for_quorum(), own_probe, own_links);
         let (quorum, has_disk) = (quorum.unwrap_or_default(), ProbedNode::from(own_probe).can_acknowledge);
         own_links.retain(|node, _| has_disk && quorum.contains(node));
@@ -137,7 +138,7 @@ impl Inner {
         self.abstain(term, plan.abstention);
         let stages = async {
             self.fall_silent(term, plan).await;
-            while self.directory.gate.is_abstaining() && !detect_stall(recent, Progress::of(self)) {
+            while self.directory.gate.is_abstaining() && !(self.leads() && detect_stall(recent, Progress::of(self))) {
                 self.wait_for_check().await;
             }
         };

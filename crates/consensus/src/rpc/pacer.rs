@@ -93,7 +93,7 @@ impl Pacer {
         self.adapt(bytes, on_link);
         // No supported round trip takes that long, so the link is narrow. Entries that arrive after their call has timed out
         // can make the election of a successor fail, so the timeout grows in advance.
-        if is_timed && on_link > ROUND_TRIP_MAX {
+        if is_timed && on_link > ROUND_TRIP_MAX + 2 * TRANSMIT_TARGET {
             self.batch_bytes = BATCH_BYTES_MIN;
             self.timeout.record_timeout(on_link);
         }
