@@ -1,9 +1,11 @@
 //! Finds what other policies allow the roles of a custom resource's handler, once all files are loaded.
 //!
 //! A key policy can let a role change a key, and a trust policy can let it become another role. Neither needs a permission
-//! in the role's own policies, and a file of any format may have them.
+//! in the role's own policies if it is in the role's account, and a file of any format may have them.
 
-use keyrum_authz::{Element, RawPolicy, RawStatement};
+use std::collections::BTreeSet;
+
+use keyrum_authz::{Element, RawPolicy, RawStatement, matches_wildcards};
 use keyrum_state::{Identity, Role};
 
 use super::handlers::allows_change;
@@ -30,10 +32,12 @@ pub(crate) fn note_gaps(description: &mut Description, is_named_elsewhere: &dyn 
         Identity::Role(role) => Some(role),
         _ => None,
     }));
-    let key_policies = wanted_keys.iter().filter_map(|key| key.policy.as_deref());
-    let texts = key_policies.chain(final_roles.iter().map(|role| role.trust.text()));
-    let policies = Vec::from_iter(texts.filter_map(RawPolicy::parse));
-    let changes = Vec::from_iter(policies.iter().flat_map(RawPolicy::statements).filter(|it| allows_change(*it)));
+    let key_policies = wanted_keys.iter().filter_map(|key| Some((key.key.account, key.policy.as_deref()?)));
+    let texts = key_policies.chain(final_roles.iter().map(|role| (role.account, role.trust.text())));
+    let policies = Vec::from_iter(texts.filter_map(|(account, text)| Some((account, RawPolicy::parse(text)?))));
+    let statements = policies.iter().flat_map(|(account, policy)| policy.statements().map(move |it| (*account, it)));
+    let changes = Vec::from_iter(statements.filter(|(_, statement)| allows_change(*statement)));
+    let partly_unknown = BTreeSet::from_iter(catalog.unknown.arns().cloned());
 
     let gains_permissions = |(arn, judged): (&String, &Role)| {
         let is_unchanged = |role: &&Role| {
@@ -42,7 +46,8 @@ pub(crate) fn note_gaps(description: &mut Description, is_named_elsewhere: &dyn 
         };
         is_named_elsewhere(arn)
             || !final_roles.iter().any(is_unchanged)
-            || changes.iter().any(|statement| may_apply_to(*statement, arn))
+            || partly_unknown.contains(arn)
+            || changes.iter().any(|(account, statement)| *account == judged.account && may_apply_to(*statement, arn))
     };
     for UnseenCode { stack, id, at, roles } in std::mem::take(unseen_code) {
         if roles.iter().any(gains_permissions) {
@@ -59,7 +64,7 @@ fn may_apply_to(statement: RawStatement<'_>, arn: &str) -> bool {
         || statement.aws_principals().any(|it| it == "*");
     let excludes_role = |(operator, key, values): (&str, &str, Vec<String>)| {
         let is_positive = ["StringEquals", "StringLike", "ArnEquals", "ArnLike"].contains(&operator);
-        let names_others = || values.iter().all(|it| it != arn && !it.contains(['*', '?', '$']));
+        let names_others = || values.iter().all(|it| !it.contains('$') && !matches_wildcards(it, arn));
         is_positive
             && (key.eq_ignore_ascii_case("kms:ViaService")
                 || key.eq_ignore_ascii_case("aws:PrincipalArn") && names_others())

@@ -115,7 +115,7 @@ impl Permissions<'_> {
             None => scope.iam_name(scope.stack.resources.get(&format!("{}Role", function.id))?).ok()?.arn,
         };
         let role = self.0.role(account_id_of(&arn)?, arn.rsplit('/').next()?)?;
-        (!may_invoke_through_sam(scope, function)).then_some((arn, role))
+        (!may_invoke_through_sam(scope, function) && !may_be_admitted_by_function(scope, &arn)).then_some((arn, role))
     }
 
     /// Returns a role's policies, or `None` if one is unknown.
@@ -131,6 +131,15 @@ impl Permissions<'_> {
         let inline = policies.values().map(|document| Some(document.text()));
         inline.chain(attached).map(|text| RawPolicy::parse(text?)).collect()
     }
+}
+
+/// Returns whether a function's own policy may name a role, which then needs no permission to invoke it.
+fn may_be_admitted_by_function(scope: Scope<'_>, role_arn: &str) -> bool {
+    let mut permissions = scope.evaluator.resources().filter(|(_, it)| it.kind == "AWS::Lambda::Permission");
+    permissions.any(|(scope, permission)| match scope.text_property(permission, "Principal") {
+        Ok(principal) => principal.is_some_and(|principal| principal == role_arn),
+        Err(_) => true,
+    })
 }
 
 /// Returns whether SAM may let a function run other code, through permissions that Keyrum does not generate.

@@ -264,33 +264,42 @@ fn any_file_can_make_a_custom_resource_a_gap() {
     } });
 
     let public = |action| json!({ "Statement": { "Effect": "Allow", "Principal": { "AWS": "*" }, "Action": action, "Resource": "*" } });
-    let key = |action| {
-        raw_state(&[("aws_kms_key", "k", json!({ "arn": key_arn("us-east-1"), "policy": public(action).to_string() }))])
+    // The template's account is the default one.
+    let in_account = |account: &str, arn: &str| arn.replace("111122223333", account);
+    let own = "000000000000";
+    let key = |account, action| {
+        let arn = in_account(account, &key_arn("us-east-1"));
+        ("aws_kms_key", "k", json!({ "arn": arn, "policy": public(action).to_string() }))
     };
-    let list = |action| json!({ "keys": [{ "id": ID, "policy": public(action) }] }).to_string();
-    let role = |principal| {
+    let list = |action| json!({ "keys": [{ "id": ID, "policy": public(action).to_string() }] }).to_string();
+    let role = |account, principal| {
         let statement = json!({ "Effect": "Allow", "Action": "sts:AssumeRole", "Principal": { "AWS": principal } });
-        let trust = json!({ "Statement": statement }).to_string();
-        raw_state(&[("aws_iam_role", "app", json!({ "arn": ROLE, "name": "app", "assume_role_policy": trust }))])
+        let (arn, trust) = (in_account(account, ROLE), json!({ "Statement": statement }).to_string());
+        raw_state(&[("aws_iam_role", "app", json!({ "arn": arn, "name": "app", "assume_role_policy": trust }))])
     };
-    let own_key = ("aws_kms_key", "k", json!({ "arn": key_arn("us-east-1").replace("111122223333", "000000000000") }));
-    let attached = |name| {
+    let inline = |role| {
         let document = json!({ "Statement": { "Effect": "Allow", "Action": "kms:*", "Resource": "*" } }).to_string();
-        raw_state(&[
-            own_key.clone(),
-            ("aws_iam_role_policy", "p", json!({ "role": name, "name": "p", "policy": document })),
-        ])
+        let policy = json!({ "role": role, "name": "p", "policy": document });
+        raw_state(&[key(own, "kms:Decrypt"), ("aws_iam_role_policy", "p", policy)])
+    };
+    let unknown = |role| {
+        let attachment = json!({ "role": role, "policy_arn": format!("arn:aws:iam::{own}:policy/unknown") });
+        raw_state(&[key(own, "kms:Decrypt"), ("aws_iam_role_policy_attachment", "a", attachment)])
     };
 
     for (other_file, is_gap) in [
-        (key("kms:*"), true),
-        (key("kms:Decrypt"), false),
+        (raw_state(&[key(own, "kms:*")]), true),
+        (raw_state(&[key(own, "kms:Decrypt")]), false),
+        (raw_state(&[key(OTHER, "kms:*")]), false),
         (list("kms:*"), true),
         (list("kms:Decrypt"), false),
-        (role("*"), true),
-        (role("111122223333"), false),
-        (attached("handler"), true),
-        (attached("other"), false),
+        (role(own, "*"), true),
+        (role(own, own), false),
+        (role(OTHER, "*"), false),
+        (inline("handler"), true),
+        (inline("other"), false),
+        (unknown("handler"), true),
+        (unknown("other"), false),
     ] {
         let gap = if is_gap { "The custom resource It may" } else { "!The custom resource" };
         check(&[template.to_string(), other_file], &["skipped It", gap]);

@@ -70,6 +70,8 @@ fn unseen_code_is_a_gap_if_others_admit_its_role() {
         ("StringEquals: {'kms:CallerAccount': !Ref AWS::AccountId}", true),
         ("ArnEquals: {'aws:PrincipalArn': !GetAtt FnAccess.Arn}", true),
         ("ArnEquals: {'aws:PrincipalArn': 'arn:aws:iam::111122223333:role/admin'}", false),
+        ("ArnLike: {'aws:PrincipalArn': 'arn:aws:iam::*:role/aws-reserved/*'}", false),
+        ("ArnLike: {'aws:PrincipalArn': 'arn:aws:iam::*:role/*'}", true),
         ("StringEquals: {'kms:ViaService': s3.us-east-1.amazonaws.com}", false),
     ] {
         let statement = "Effect: Allow, Action: 'kms:*', Resource: '*'";
@@ -83,6 +85,12 @@ fn unseen_code_is_a_gap_if_others_admit_its_role() {
     let trusting = "\n  Admin: {Type: AWS::IAM::Role, Properties: {AssumeRolePolicyDocument: {Statement: \
                     {Effect: Allow, Action: 'sts:AssumeRole', Principal: {AWS: !GetAtt FnAccess.Arn}}}}}";
     assert_gap(&(with_key("") + &function("Fn", "") + trusting + it), true);
+
+    for (principal, is_gap) in [("!GetAtt FnAccess.Arn", true), ("!Ref Required", true), ("s3.amazonaws.com", false)] {
+        let permission =
+            format!("\n  Invoke: {{Type: AWS::Lambda::Permission, Properties: {{Principal: {principal}}}}}");
+        assert_gap(&(with_key("") + &function("Fn", "") + &permission + it), is_gap);
+    }
 
     let connector = "\n  Link: {Type: AWS::Serverless::Connector, Properties: {Source: {Id: Fn}}}";
     for (policies, further, is_gap) in
