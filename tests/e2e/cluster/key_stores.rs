@@ -13,9 +13,14 @@ const PATH: &str = "/tests/kms/xks/v1";
 const ACCESS_KEY_ID: &str = "ABCDEFGHIJKLMNOPQRST";
 const SECRET_ACCESS_KEY: &str = "aSecretAccessKeyOfAProxyOfKeysWith43Letters0";
 
-/// Sends a KMS request that must succeed, and returns the response body.
+/// Sends a KMS request that must succeed, and returns the response body. Retries if the proxy exceeds AWS's timeout of
+/// 250 ms, as it can on a busy machine.
 async fn call_ok(url: &str, operation: &str, body: &Value) -> Value {
-    let response = RawRequest::kms(operation, body.to_string()).send(url).await.unwrap();
+    let attempt = async || {
+        let response = RawRequest::kms(operation, body.to_string()).send(url).await.unwrap();
+        (!response.text().contains("proxy did not respond in time")).then_some(response)
+    };
+    let response = wait::until(operation, wait::LONG, attempt).await;
     assert_eq!(response.status, 200, "{operation}: {}", response.text());
     response.json()
 }
