@@ -240,6 +240,13 @@ fn the_published_results_are_complete() {
     assert!(table.contains("fakecloud") && !table.contains("not measured"), "see benches/README.md:\n{table}");
 }
 
+/// Catches a README whose table does not start with the cost of a test.
+#[test]
+fn the_readme_leads_with_the_cost_of_a_test() {
+    let table = markdown::readme_table(&files::load(crate::binary::repository()).unwrap());
+    assert!(table.contains("---|\n| One more pytest test: CPU time | moto's"), "{table}");
+}
+
 /// Catches a README whose table outgrows five rates, omits an operation, or shows a cluster that it does not start.
 #[test]
 fn the_readme_shows_only_its_own_cluster() {
