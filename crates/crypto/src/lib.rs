@@ -146,4 +146,10 @@ mod tests {
         assert_eq!(traits!(UsableKey), [false; 3]);
         assert_eq!(traits!(Encapsulated), [false; 3]);
     }
+
+    /// Catches a build that measures CPU jitter at its first TLS connection, which delays every start.
+    #[test]
+    fn aws_lc_is_seeded_by_the_operating_system() {
+        assert!(aws_lc_rs::try_fips_cpu_jitter_entropy().is_err(), "see .cargo/config.toml");
+    }
 }
