@@ -1,5 +1,6 @@
 declare const _exports: {
     guardFile: typeof guardFile;
+    guardWorker: typeof guardWorker;
     sendGuarded: typeof sendGuarded;
     setGuard: typeof setGuard;
 };
@@ -25,6 +26,8 @@ export type Guard = {
  * @param {() => boolean} [hasEnded] Returns whether the file has ended, if its process can go on with another one.
  */
 declare function guardFile(hasEnded?: () => boolean): void;
+/** Guards this worker thread for the rest of its life. */
+declare function guardWorker(): void;
 /** @param {boolean} isOn */
 declare function setGuard(isOn: boolean): void;
 /**

@@ -2,24 +2,21 @@
  * Keeps a test file that imports a fixture away from AWS, also before its cluster starts and after it has stopped.
  *
  * A request of this process fails when it opens a connection to AWS. Mocks and recorded responses open no real one,
- * and a bundled SDK cannot avoid it. A child process or a worker thread gets a dead endpoint. `process.env` stays as it
- * is, because an endpoint there would hide the one that another block of the file configures for its own emulator.
+ * and a bundled SDK cannot avoid it. A worker thread loads this module too, and a child process gets a dead endpoint.
+ * `process.env` stays as it is, because an endpoint there would hide the one that another block of the file configures
+ * for its own emulator.
  */
 'use strict';
 
 const { AsyncLocalStorage } = require('node:async_hooks');
-const { subscribe } = require('node:diagnostics_channel');
-const { EventEmitter } = require('node:events');
-const { syncBuiltinESMExports } = require('node:module');
 const { Socket } = require('node:net');
 const { TLSSocket } = require('node:tls');
-const threads = require('node:worker_threads');
 
 const { hasProfileEndpoint } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
 const { KeyrumError } = require('./errors.js');
 const { AWS_HOST, DEAD_ENDPOINT, ENDPOINT_VARIABLES, isAws } = require('./services.js');
-const { Override, realProcess } = require('./variables.js');
+const { interceptWorkers } = require('./workers.js');
 
 /** @typedef {Record<string, string | undefined>} Environment */
 
@@ -49,6 +46,12 @@ const own = { isOn: false, hasEnded: () => false, inSdk: new AsyncLocalStorage()
  */
 function guardFile(hasEnded) {
   if (hasEnded) own.hasEnded = hasEnded;
+  setGuard(true);
+}
+
+/** Guards this worker thread for the rest of its life. */
+function guardWorker() {
+  own.refusal = workerRefusal;
   setGuard(true);
 }
 
@@ -103,38 +106,8 @@ function install() {
   };
 
   interceptChildren((env) => active().at(-1)?.withDeadEndpoints(env) ?? env);
-  interceptWorkers((env) => active().at(-1)?.withDeadEndpoints(env));
+  interceptWorkers(() => active().length > 0);
   return guards;
-}
-
-/**
- * Replaces the variables of each new worker thread, which has its own classes and so no guard.
- * @param {(env: Environment) => Environment | undefined} variables Returns undefined for no change.
- */
-function interceptWorkers(variables) {
-  // A module that has already taken the class misses the proxy. But every worker calls `super()` before it copies the
-  // process's variables, and is published afterwards, unless its constructor throws.
-  const lent = new Override();
-  subscribe('worker_threads', () => lent.undo());
-  class LendingEmitter extends EventEmitter {
-    constructor() {
-      super();
-      const changed = Object.entries(variables(realProcess.env) ?? {});
-      lent.set(Object.fromEntries(changed.filter(([name, value]) => value !== realProcess.env[name])));
-      void Promise.resolve().then(() => lent.undo());
-    }
-  }
-  Object.setPrototypeOf(threads.Worker, LendingEmitter);
-
-  /** @type {ProxyHandler<typeof threads.Worker>} */
-  const handler = {
-    construct(Worker, [file, options], target) {
-      const env = options?.env !== threads.SHARE_ENV && variables(options?.env ?? realProcess.env);
-      return Reflect.construct(Worker, [file, env ? { ...options, env } : options], target);
-    },
-  };
-  Reflect.set(threads, 'Worker', new Proxy(threads.Worker, handler));
-  syncBuiltinESMExports();
 }
 
 /**
@@ -162,6 +135,15 @@ function refusal(host) {
   );
 }
 
+/** @param {string} host */
+function workerRefusal(host) {
+  return new KeyrumError(
+    `the request to ${host} was not sent, because a test file that uses Keyrum started this worker thread. Start it ` +
+      "in a test with `cluster.environment` in its `env`, give other services an emulator's endpoint, or pass " +
+      '`environment: false`',
+  );
+}
+
 /**
  * Returns a child's environment with a dead endpoint in place of those of AWS.
  * @param {Environment} env
@@ -174,4 +156,4 @@ function withDeadEndpoints(env) {
   return { ...env, ...urls, AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'false' };
 }
 
-module.exports = { guardFile, sendGuarded, setGuard };
+module.exports = { guardFile, guardWorker, sendGuarded, setGuard };

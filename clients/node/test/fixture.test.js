@@ -71,7 +71,8 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
       'outer beforeAll: nothing, http://127.0.0.1:1 real',
       'KMS: the cluster, http://127.0.0.1:PORT test',
       'S3: nothing, http://127.0.0.1:PORT test',
-      'worker: http://127.0.0.1:1',
+      'worker: the cluster, http://127.0.0.1:PORT test',
+      'worker without variables: nothing, http://127.0.0.1:PORT test',
       'way out: AWS, real',
       'outer afterAll: nothing, http://127.0.0.1:1 real',
     ], output);
@@ -119,7 +120,7 @@ test('an existing client follows the environment', async () => {
   assert.equal(status, 0, output);
 });
 
-// Catches a child or a worker that keeps AWS's endpoints, because its module was loaded before the fixture.
+// Catches a child that keeps AWS's endpoints, because its module was loaded before the fixture.
 test('names that were imported before the fixture start nothing for AWS', async () => {
   const { status, output } = await run(process.execPath, ['test/frameworks/imported.mjs']);
   assert.equal(status, 0, output);

@@ -5,6 +5,14 @@ const { execFileSync } = require('node:child_process');
 const dns = require('node:dns');
 const { once } = require('node:events');
 const net = require('node:net');
+const { Worker } = require('node:worker_threads');
+
+const LIST_KEYS = `
+  require('node:dns').lookup = (_host, ...more) => process.nextTick(more.at(-1), new Error('AWS'));
+  const credentials = { accessKeyId: 'test', secretAccessKey: 'test' };
+  new (require('@aws-sdk/client-kms').KMS)({ region: 'us-east-1', maxAttempts: 1, credentials }).listKeys({})`;
+
+const inWorker = (options) => once(new Worker(LIST_KEYS, { eval: true, ...options }), 'exit');
 
 /**
  * @param {typeof import('../../jest.js').useCluster} useCluster
@@ -32,11 +40,8 @@ function away(useCluster, { describe, test, beforeAll, afterAll, failingTest }) 
     const cluster = useCluster();
     test('KMS', () => probe('KMS', listKeys));
     test('another service', () => probe('S3', () => fetch('https://s3.us-east-1.amazonaws.com')));
-    test('a worker thread', async () => {
-      const code = "require('node:worker_threads').parentPort.postMessage(process.env.AWS_ENDPOINT_URL)";
-      const [url] = await once(new (require('node:worker_threads').Worker)(code, { eval: true }), 'message');
-      process.stdout.write(`<worker: ${url}>\n`);
-    });
+    test('a worker thread', () => probe('worker', () => inWorker({})));
+    test('a worker thread with its own variables', () => probe('worker without variables', () => inWorker({ env: {} })));
     // nock and MSW connect to the real host name, with their own look-up.
     test('a mock', () => {
       const lookup = (_host, _options, callback) => process.nextTick(callback, null, '127.0.0.1', 4);

@@ -1,0 +1,9 @@
+declare const _exports: {
+    runMain: typeof runMain;
+};
+export = _exports;
+/**
+ * Runs the worker's own file as its main module, without the traces of the evaluated code that calls this function.
+ * @param {string} file
+ */
+declare function runMain(file: string): void;

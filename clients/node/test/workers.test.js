@@ -1,0 +1,180 @@
+/** The guard in worker threads, for each kind of entry and each way to pass variables. */
+'use strict';
+
+const assert = require('node:assert/strict');
+const { once } = require('node:events');
+const fs = require('node:fs');
+const http = require('node:http');
+const path = require('node:path');
+const { test } = require('node:test');
+const { pathToFileURL } = require('node:url');
+// As in an application that is loaded before the fixture.
+const { MessageChannel, SHARE_ENV, Worker } = require('node:worker_threads');
+
+const { guardFile, setGuard } = require('../guard.js');
+const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
+const { run } = require('./runners.js');
+
+isolateEnvironment();
+guardFile();
+
+const builtin = (/** @type {string} */ name) => `globalThis.process.getBuiltinModule('${name}')`;
+const post = (/** @type {string} */ value) => `${builtin('worker_threads')}.parentPort.postMessage(${value})`;
+
+/** The outcome of a request to AWS. A look-up shows that it has passed the guard, and keeps it on this machine. */
+const REQUEST = `new Promise((resolve) => {
+  ${builtin('dns')}.lookup = (...args) => args.at(-1)(new Error('AWS'));
+  ${builtin('https')}.get('https://kms.us-east-1.amazonaws.com').on('error', (error) => resolve(error.message));
+})`;
+const PROBE = `${REQUEST}.then((outcome) => ${post('outcome')});`;
+const REFUSED = /kms\.us-east-1\.amazonaws\.com was not sent.* started this worker thread/;
+
+/**
+ * Returns a worker's first message.
+ * @param {string | URL} entry
+ * @param {import('node:worker_threads').WorkerOptions} [options]
+ */
+async function answerOf(entry, options) {
+  const worker = new Worker(entry, options);
+  try {
+    return (await once(worker, 'message'))[0];
+  } finally {
+    await worker.terminate();
+  }
+}
+
+/**
+ * Returns a function that writes a temporary file and returns its path.
+ * @param {import('node:test').TestContext} context
+ */
+function writer(context) {
+  const directory = temporaryDirectory(context);
+  return (/** @type {string} */ name, /** @type {string} */ code) => {
+    fs.writeFileSync(path.join(directory, name), code);
+    return path.join(directory, name);
+  };
+}
+
+/**
+ * @template T
+ * @param {() => T} start
+ */
+function unguarded(start) {
+  setGuard(false);
+  try {
+    return start();
+  } finally {
+    setGuard(true);
+  }
+}
+
+test('no variables take a worker to AWS', async () => {
+  const before = { ...process.env };
+  for (const env of [undefined, {}, { ...process.env, OWN: '1' }, SHARE_ENV]) {
+    assert.match(await answerOf(PROBE, /** @type {any} */ ({ eval: true, env })), REFUSED);
+  }
+  assert.deepEqual({ ...process.env }, before);
+  assert.equal(await unguarded(() => answerOf(PROBE, { eval: true })), 'AWS');
+});
+
+test('the guard precedes each kind of entry, and its imports', async (context) => {
+  const write = writer(context);
+  const eager = write('eager.mjs', `${post(`await ${REQUEST}`)};`);
+  const importEager = `import ${JSON.stringify(pathToFileURL(eager))};`;
+
+  for (const file of [write('main.cjs', PROBE), write('main.ts', `type A = 1; ${PROBE}`), write('main.js', importEager)]) {
+    assert.match(await answerOf(file), REFUSED, file);
+  }
+  assert.match(await answerOf(write('empty.js', ''), { execArgv: ['--import', eager] }), REFUSED);
+  assert.match(await answerOf(new URL(`data:text/javascript;base64,${btoa(importEager)}`)), REFUSED);
+
+  const nested = `new (${builtin('worker_threads')}.Worker)(${JSON.stringify(eager)}, { env: {} })`;
+  for (const code of [
+    `#!/usr/bin/env node\n${importEager}`,
+    `type A = 1; ${importEager}`,
+    `type A = 1; const process = require('node:process'); ${PROBE} // the end`,
+    `await 0; ${PROBE}`,
+    `${nested}.on('message', (outcome) => ${post('outcome')})`,
+  ]) {
+    assert.match(await answerOf(code, { eval: true }), REFUSED, code);
+  }
+});
+
+test("a worker's children get a dead endpoint", async () => {
+  const child = `${builtin('child_process')}.execSync('printf %s $AWS_ENDPOINT_URL', { env: {} })`;
+  assert.equal(await answerOf(post(`String(${child})`), { eval: true }), 'http://127.0.0.1:1');
+});
+
+test("a worker's SDK does not reach AWS through a proxy", async (context) => {
+  const proxy = http.createServer().on('connect', (_, socket) => {
+    socket.on('error', () => {}).once('data', () => socket.destroy());
+    socket.write('HTTP/1.1 200 OK\r\n\r\n');
+  });
+  await once(proxy.listen(0, '127.0.0.1'), 'listening');
+  context.after(() => proxy.close());
+
+  const code = `
+    const httpsAgent = new (require('node:https').Agent)({ proxyEnv: { HTTPS_PROXY: process.argv[2] } });
+    const { KMS } = require(${JSON.stringify(require.resolve('@aws-sdk/client-kms'))});
+    const credentials = { accessKeyId: 'test', secretAccessKey: 'test' };
+    new KMS({ region: 'us-east-1', maxAttempts: 1, credentials, requestHandler: { httpsAgent } })
+      .listKeys({})
+      .catch((error) => ${post('error.message')});`;
+  const argv = [`http://127.0.0.1:${/** @type {any} */ (proxy.address()).port}`];
+  assert.match(await answerOf(code, { eval: true, argv }), REFUSED);
+});
+
+test('a Web Worker has the guard', async (context) => {
+  const write = writer(context);
+  const entry = write('entry.js', `${REQUEST}.then((outcome) => postMessage(this ? outcome : 'module: ' + outcome));`);
+  const code = `
+    require('./guard.js').guardFile();
+    for (const type of ['classic', 'module']) {
+      const worker = new Worker(${JSON.stringify(pathToFileURL(entry))}, { type });
+      worker.onmessage = ({ data }) => (console.log(data.split(' was not sent')[0]), worker.terminate());
+    }`;
+  const { output } = await run(process.execPath, ['--experimental-web-worker', '--no-warnings', '--eval', code]);
+  const request = 'the request to kms.us-east-1.amazonaws.com';
+  assert.deepEqual(output.trim().split('\n').sort(), [`module: ${request}`, request]);
+});
+
+// Catches a correct worker that the prelude changes.
+test('a worker sees the same surroundings with and without the guard', async (context) => {
+  const write = writer(context);
+  const facts = (/** @type {string} */ more) => `const threads = ${builtin('worker_threads')};
+    threads.parentPort.postMessage([
+      ${more}, threads.workerData, process.argv.slice(1), process.execArgv, process._eval === undefined,
+      process.mainModule?.filename, { ...process.env }, Object.keys(globalThis).sort(), (function () { return !this; })(),
+      /:(\\d+):\\d+\\)?$/m.exec(new Error().stack.split('\\n')[1])[1],
+    ]);`;
+  const preload = write('preload.mjs', 'globalThis.preloaded = true;');
+
+  /** @type {[string, import('node:worker_threads').WorkerOptions?][]} */
+  const entries = [
+    [write('main.cjs', facts('require.main === module, __filename'))],
+    [write(`it's "main" #1.mjs`, facts('import.meta.main, import.meta.url')), { env: { OWN: '1' } }],
+    [write('detected.js', facts('import.meta.main')), { execArgv: ['--import', preload] }],
+    [write('bare.js', facts('module.id')).replace(/\.js$/, '')],
+    [facts('typeof require, __filename'), { eval: true }],
+    [`#!/usr/bin/env node\n/* first */ 'use strict'; ${facts('0')}`, { eval: true }],
+    [`var twice; function twice() {} const process = require('node:process'); ${facts('typeof twice')}`, { eval: true }],
+    [`import('node:os').then(({ EOL }) => { ${facts('EOL')} })`, { eval: true }],
+    [`import { EOL } from 'node:os'; ${facts('EOL, import.meta.main')}`, { eval: true }],
+    [`const text = \`; import 'a'\`; ${facts('text')}`, { eval: true }],
+  ];
+  for (const [entry, own] of entries) {
+    const start = () => answerOf(entry, { argv: ['a', 1], workerData: { b: 2 }, ...own });
+    assert.deepEqual(await start(), await unguarded(start), entry);
+  }
+
+  await assert.rejects(answerOf(write('throws.js', "throw new RangeError('own')")), RangeError);
+  await assert.rejects(answerOf(`${preload}.absent`), { code: 'MODULE_NOT_FOUND' });
+  await assert.rejects(answerOf('a b', { eval: true }), SyntaxError);
+});
+
+test("an application's message of the same type stays as it is", async () => {
+  const { port1, port2 } = new MessageChannel();
+  port1.postMessage({ type: 'loadScript', doEval: false, filename: 'a.js' });
+  assert.deepEqual(await once(port2, 'message'), [{ type: 'loadScript', doEval: false, filename: 'a.js' }]);
+  port1.close();
+});
