@@ -1,9 +1,9 @@
 /** Checks whether AWS clients have a Region and credentials, using only the environment and the shared files. */
 'use strict';
 
-const fs = require('node:fs');
-const os = require('node:os');
-const path = require('node:path');
+const fs = process.getBuiltinModule('node:fs');
+const os = process.getBuiltinModule('node:os');
+const path = process.getBuiltinModule('node:path');
 
 /** Variables that select a source of credentials. */
 const SOURCE_VARIABLES = [

@@ -1,8 +1,8 @@
 /** Intercepts the start of child processes. */
 'use strict';
 
-const { ChildProcess } = require('node:child_process');
-const { performance } = require('node:perf_hooks');
+const { ChildProcess } = process.getBuiltinModule('node:child_process');
+const { performance } = process.getBuiltinModule('node:perf_hooks');
 
 const { realProcess } = require('./variables.js');
 

@@ -1,10 +1,10 @@
 /** The `Cluster` class, through which tests control Keyrum. */
 'use strict';
 
-const { execFile } = require('node:child_process');
-const path = require('node:path');
-const { performance } = require('node:perf_hooks');
-const { setTimeout: sleep } = require('node:timers/promises');
+const { execFile } = process.getBuiltinModule('node:child_process');
+const path = process.getBuiltinModule('node:path');
+const { performance } = process.getBuiltinModule('node:perf_hooks');
+const { setTimeout: sleep } = process.getBuiltinModule('node:timers/promises');
 
 const { hasStatus, request } = require('./control.js');
 const { expireSessions } = require('./credentials.js');

@@ -1,8 +1,8 @@
 /** The HTTP client for the control API. It avoids `fetch`, which some test environments lack. */
 'use strict';
 
-const http = require('node:http');
-const https = require('node:https');
+const http = process.getBuiltinModule('node:http');
+const https = process.getBuiltinModule('node:https');
 
 const { KeyrumError } = require('./errors.js');
 
@@ -63,7 +63,7 @@ async function acceptsUnknownKey(endpoint) {
 
 /**
  * @param {string} url
- * @param {http.RequestOptions} options
+ * @param {import('node:http').RequestOptions} options
  * @param {string | undefined} body
  * @returns {Promise<{ status: number | undefined, text: string }>}
  */

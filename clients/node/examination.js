@@ -11,7 +11,7 @@
  */
 'use strict';
 
-const fs = require('node:fs');
+const fs = process.getBuiltinModule('node:fs');
 
 const { framesOf } = require('./failed-calls.js');
 const { Variables, leadingArguments } = require('./origins.js');

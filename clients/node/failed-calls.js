@@ -1,7 +1,7 @@
 /** Records the SDK calls that fail under the explorer, with the functions that were waiting for them. */
 'use strict';
 
-const path = require('node:path');
+const path = process.getBuiltinModule('node:path');
 
 /**
  * @typedef {{ name: string, file: string, line: string, position: string }} Frame

@@ -1,7 +1,7 @@
 /** The assertion that a cluster's keys survive the loss of a Region. */
 'use strict';
 
-const assert = require('node:assert');
+const assert = process.getBuiltinModule('node:assert');
 
 const { request } = require('./control.js');
 const { KeyrumError } = require('./errors.js');

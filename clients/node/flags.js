@@ -1,8 +1,8 @@
 /** Reads and rewrites the flags of `keyrum dev`. */
 'use strict';
 
-const { randomUUID } = require('node:crypto');
-const path = require('node:path');
+const { randomUUID } = process.getBuiltinModule('node:crypto');
+const path = process.getBuiltinModule('node:path');
 
 /**
  * Returns the value of a flag that is written as `--name VALUE` or `--name=VALUE`, and the other flags.

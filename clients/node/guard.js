@@ -8,9 +8,8 @@
  */
 'use strict';
 
-const { AsyncLocalStorage } = require('node:async_hooks');
-const { Socket } = require('node:net');
-const { TLSSocket } = require('node:tls');
+const { Socket } = process.getBuiltinModule('node:net');
+const { TLSSocket } = process.getBuiltinModule('node:tls');
 
 const { hasProfileEndpoint } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
@@ -23,9 +22,8 @@ const { interceptWorkers } = require('./workers.js');
 /**
  * One copy of this module. Jest loads a copy for each test file, but all share the classes of Node.js.
  * @typedef {object} Guard
- * @property {boolean} isOn
+ * @property {Uint8Array} isOn One byte, which the file's worker threads share.
  * @property {() => boolean} hasEnded Whether the test file has ended.
- * @property {AsyncLocalStorage<boolean>} inSdk Marks the requests of the SDK.
  * @property {typeof refusal} refusal
  * @property {typeof withDeadEndpoints} withDeadEndpoints
  */
@@ -38,7 +36,7 @@ const LOOPBACK = /^(127\.|::1$)/;
 const GUARDS = Symbol.for('keyrum.guards');
 
 /** @type {Guard} */
-const own = { isOn: false, hasEnded: () => false, inSdk: new AsyncLocalStorage(), refusal, withDeadEndpoints };
+const own = { isOn: new Uint8Array(new SharedArrayBuffer(1)), hasEnded: () => false, refusal, withDeadEndpoints };
 
 /**
  * Begins to guard the test file that is being loaded.
@@ -49,28 +47,26 @@ function guardFile(hasEnded) {
   setGuard(true);
 }
 
-/** Guards this worker thread for the rest of its life. */
-function guardWorker() {
-  own.refusal = workerRefusal;
-  setGuard(true);
+/**
+ * Guards this worker thread whenever the file that started it is guarded.
+ * @param {Uint8Array} isOn
+ */
+function guardWorker(isOn) {
+  register({ ...own, isOn, refusal: workerRefusal });
 }
 
 /** @param {boolean} isOn */
 function setGuard(isOn) {
-  own.isOn = isOn;
+  Atomics.store(own.isOn, 0, Number(isOn));
+  register(own);
+}
+
+/** @param {Guard} guard */
+function register(guard) {
   /** @type {any} */
   const shared = Socket;
   shared[GUARDS] ??= install();
-  shared[GUARDS].add(own);
-}
-
-/**
- * Runs a request of the SDK, which may reach AWS through a proxy.
- * @template T
- * @param {() => T} send
- */
-function sendGuarded(send) {
-  return own.inSdk.run(true, send);
+  shared[GUARDS].add(guard);
 }
 
 /** Patches Node.js for the rest of the process, and returns the set of the guards that the patches consult. */
@@ -79,7 +75,7 @@ function install() {
   const guards = new Set();
   const active = () => {
     for (const guard of guards) if (guard.hasEnded()) guards.delete(guard);
-    return [...guards].filter(({ isOn }) => isOn);
+    return [...guards].findLast(({ isOn }) => Atomics.load(isOn, 0));
   };
 
   const { connect } = Socket.prototype;
@@ -88,25 +84,26 @@ function install() {
     const given = Array.isArray(args[0]) ? args[0] : args;
     const hasOptions = typeof given[0] === 'object';
     const options = hasOptions ? given[0] : { port: given[0], host: given[1] };
-    const guard = AWS_HOST.test(String(options?.host)) && API_PORTS.includes(Number(options.port)) && active().at(-1);
+    const guard = AWS_HOST.test(String(options?.host)) && API_PORTS.includes(Number(options.port)) && active();
     if (!guard) return Reflect.apply(connect, this, args);
 
     const lookup = loopbackOnly(options.lookup, guard.refusal(options.host));
     return Reflect.apply(connect, this, [{ ...options, lookup }, given.find((each) => typeof each === 'function')]);
   };
 
-  // A connection through a proxy names its real host only for TLS.
+  // A connection through a proxy names its real host only for TLS. A database's client also adds TLS to an open
+  // connection, but to one with the same host.
   /** @type {any} */
   const secure = TLSSocket.prototype;
   const { setServername } = secure;
   secure.setServername = function (/** @type {string} */ host) {
-    const isTunneled = this._parent instanceof Socket;
-    const guard = isTunneled && AWS_HOST.test(host) && active().find(({ inSdk }) => inSdk.getStore());
+    const isTunneled = this._parent instanceof Socket && this._parent._host !== host;
+    const guard = isTunneled && AWS_HOST.test(host) && active();
     return guard ? this.destroy(guard.refusal(host)) : setServername.call(this, host);
   };
 
-  interceptChildren((env) => active().at(-1)?.withDeadEndpoints(env) ?? env);
-  interceptWorkers(() => active().length > 0);
+  interceptChildren((env) => active()?.withDeadEndpoints(env) ?? env);
+  interceptWorkers(() => active()?.isOn);
   return guards;
 }
 
@@ -139,8 +136,8 @@ function refusal(host) {
 function workerRefusal(host) {
   return new KeyrumError(
     `the request to ${host} was not sent, because a test file that uses Keyrum started this worker thread. Start it ` +
-      "in a test with `cluster.environment` in its `env`, give other services an emulator's endpoint, or pass " +
-      '`environment: false`',
+      "in a test, and add `cluster.environment` if it has its own `env`. Give other services an emulator's endpoint, " +
+      'or pass `environment: false`',
   );
 }
 
@@ -156,4 +153,4 @@ function withDeadEndpoints(env) {
   return { ...env, ...urls, AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'false' };
 }
 
-module.exports = { guardFile, guardWorker, sendGuarded, setGuard };
+module.exports = { guardFile, guardWorker, setGuard };

@@ -1,5 +1,6 @@
 declare const _exports: {
     runMain: typeof runMain;
+    runScript: typeof runScript;
 };
 export = _exports;
 /**
@@ -7,3 +8,8 @@ export = _exports;
  * @param {string} file
  */
 declare function runMain(file: string): void;
+/**
+ * @param {string} source
+ * @param {string} filename
+ */
+declare function runScript(source: string, filename: string): void;

@@ -1,13 +1,14 @@
-/** The first module of a worker thread that a guarded file starts. A thread has its own classes, and so its own guard. */
+/** The prelude of a worker thread that a guarded file starts. A thread has its own classes, and so its own guard. */
 'use strict';
 
-const Module = require('node:module');
+const Module = process.getBuiltinModule('node:module');
+const vm = process.getBuiltinModule('node:vm');
+const { getEnvironmentData } = process.getBuiltinModule('node:worker_threads');
 
 const { guardWorker } = require('./guard.js');
-const { patchSdk } = require('./sdk.js');
+const { STATE } = require('./workers.js');
 
-guardWorker();
-patchSdk();
+guardWorker(/** @type {Uint8Array} */ (getEnvironmentData(STATE)));
 
 /**
  * Runs the worker's own file as its main module, without the traces of the evaluated code that calls this function.
@@ -20,4 +21,12 @@ function runMain(file) {
   Module.runMain(file);
 }
 
-module.exports = { runMain };
+/**
+ * @param {string} source
+ * @param {string} filename
+ */
+function runScript(source, filename) {
+  vm.runInThisContext(source, { filename, importModuleDynamically: vm.constants.USE_MAIN_CONTEXT_DEFAULT_LOADER });
+}
+
+module.exports = { runMain, runScript };

@@ -1,8 +1,8 @@
 /** The Keyrum fixture for the Node.js test runner. */
 'use strict';
 
-const asyncHooks = require('node:async_hooks');
-const { after, afterEach, before, beforeEach } = require('node:test');
+const asyncHooks = process.getBuiltinModule('node:async_hooks');
+const { after, afterEach, before, beforeEach } = process.getBuiltinModule('node:test');
 
 const { fixture } = require('./fixture.js');
 const { guardFile } = require('./guard.js');
@@ -106,7 +106,7 @@ function surroundingHooks() {
 function register(add, hook) {
   /** @type {any} */
   let entry;
-  /** @type {asyncHooks.HookCallbacks['init']} */
+  /** @type {import('node:async_hooks').HookCallbacks['init']} */
   const init = (_id, type, _trigger, resource) => {
     if (type === 'Test') entry = resource;
   };

@@ -1,8 +1,8 @@
 /** Locates the `keyrum` binary. */
 'use strict';
 
-const fs = require('node:fs');
-const path = require('node:path');
+const fs = process.getBuiltinModule('node:fs');
+const path = process.getBuiltinModule('node:path');
 
 const { KeyrumError } = require('./errors.js');
 

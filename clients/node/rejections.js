@@ -4,8 +4,8 @@
  */
 'use strict';
 
-const { inspect } = require('node:util');
-const { promiseHooks } = require('node:v8');
+const { inspect } = process.getBuiltinModule('node:util');
+const { promiseHooks } = process.getBuiltinModule('node:v8');
 
 /** The files that call a test's function. Vitest's has a generated name, so its fixture finds that file at run time. */
 const RUNNER = /^node:internal\/test_runner\/test$|node_modules\/(jest-circus|jest-each)\//;

@@ -5,7 +5,7 @@
  */
 'use strict';
 
-const { stripVTControlCharacters } = require('node:util');
+const { stripVTControlCharacters } = process.getBuiltinModule('node:util');
 
 /** How many request IDs to send, and how many failed requests to remember. */
 const REQUESTS_MAX = 64;

@@ -1,8 +1,8 @@
 /** Checks the invariants of a fixture's tests, and tells the explorer when each test ran and why it failed. */
 'use strict';
 
-const { performance } = require('node:perf_hooks');
-const { inspect } = require('node:util');
+const { performance } = process.getBuiltinModule('node:perf_hooks');
+const { inspect } = process.getBuiltinModule('node:util');
 
 const { latestChild } = require('./children.js');
 const { request } = require('./control.js');

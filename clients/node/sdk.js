@@ -10,7 +10,6 @@
 const { adjustCredentials } = require('./credentials.js');
 const { KeyrumError } = require('./errors.js');
 const { recordFailure } = require('./failed-calls.js');
-const { sendGuarded } = require('./guard.js');
 const { rememberFailure } = require('./request-ids.js');
 const { plainUrl, withPath } = require('./role-url.js');
 const { Roles } = require('./roles.js');
@@ -80,11 +79,9 @@ function patchLoadedCopies() {
     adjusted.add(base);
     const { send } = base;
     base.send = function (/** @type {any[]} */ ...args) {
-      const sendRequest = () => sendGuarded(() => send.apply(this, args));
-      if (!SERVICES.has(this.config?.serviceId)) return sendRequest();
+      if (!SERVICES.has(this.config?.serviceId)) return send.apply(this, args);
       if (!adjusted.has(this)) adjust(this);
-      // A redirected request needs no guard, and the explorer reads its callers from the stack.
-      const response = redirect ? send.apply(this, args) : sendRequest();
+      const response = send.apply(this, args);
       // With a callback, there is no promise.
       return response && process.env.KEYRUM_EXPLORE_READY_FILE ? recordFailure(args[0]?.input, response) : response;
     };

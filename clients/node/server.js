@@ -1,13 +1,13 @@
 /** The process behind a `Cluster`: its own `keyrum dev`, or the cluster of `keyrum lab explore`. */
 'use strict';
 
-const { spawn } = require('node:child_process');
-const { randomUUID } = require('node:crypto');
-const fs = require('node:fs');
-const os = require('node:os');
-const path = require('node:path');
-const { performance } = require('node:perf_hooks');
-const { setTimeout: sleep } = require('node:timers/promises');
+const { spawn } = process.getBuiltinModule('node:child_process');
+const { randomUUID } = process.getBuiltinModule('node:crypto');
+const fs = process.getBuiltinModule('node:fs');
+const os = process.getBuiltinModule('node:os');
+const path = process.getBuiltinModule('node:path');
+const { performance } = process.getBuiltinModule('node:perf_hooks');
+const { setTimeout: sleep } = process.getBuiltinModule('node:timers/promises');
 
 const { acceptsUnknownKey } = require('./control.js');
 const { KeyrumError } = require('./errors.js');

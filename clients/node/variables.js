@@ -1,7 +1,7 @@
 /** Changes to environment variables that can be undone. */
 'use strict';
 
-const vm = require('node:vm');
+const vm = process.getBuiltinModule('node:vm');
 
 const { KeyrumError } = require('./errors.js');
 

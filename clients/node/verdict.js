@@ -11,7 +11,7 @@
  */
 'use strict';
 
-const { inspect, stripVTControlCharacters } = require('node:util');
+const { inspect, stripVTControlCharacters } = process.getBuiltinModule('node:util');
 
 const { framesOf } = require('./failed-calls.js');
 

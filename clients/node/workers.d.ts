@@ -1,4 +1,5 @@
 declare const _exports: {
+    STATE: string;
     interceptWorkers: typeof interceptWorkers;
 };
 export = _exports;
@@ -17,10 +18,11 @@ export type Entry = {
     webWorkerData?: {
         source?: string;
         type: string;
+        url: string;
     };
 };
 /**
  * Patches Node.js for the rest of the thread's life.
- * @param {() => boolean} isGuarded Returns whether a worker that starts now needs the prelude.
+ * @param {() => unknown} guardState Returns the value to share with a new worker, or undefined if it needs no guard.
  */
-declare function interceptWorkers(isGuarded: () => boolean): void;
+declare function interceptWorkers(guardState: () => unknown): void;

@@ -1,23 +1,24 @@
 /**
- * Makes each new worker thread load `in-worker.js` before its own code.
+ * Makes each new worker thread load `in-worker.js`, the prelude, before its entry point.
  *
  * A module may have taken the `Worker` class before the fixture was loaded, so its options are out of reach. But every
  * worker receives its code in a message, which this module rewrites.
  */
 'use strict';
 
-const fs = require('node:fs');
-const path = require('node:path');
-const { pathToFileURL } = require('node:url');
-const { Script } = require('node:vm');
-const { MessagePort } = require('node:worker_threads');
+const fs = process.getBuiltinModule('node:fs');
+const Module = process.getBuiltinModule('node:module');
+const path = process.getBuiltinModule('node:path');
+const { pathToFileURL } = process.getBuiltinModule('node:url');
+const { Script } = process.getBuiltinModule('node:vm');
+const { MessagePort, setEnvironmentData } = process.getBuiltinModule('node:worker_threads');
 
 /**
  * The fields of that message that name the code. Node.js defines them in `lib/internal/worker.js`.
  * @typedef {object} Entry
  * @property {string} filename A path, the code itself or a `data:` URL.
  * @property {false | 'classic' | 'data-url' | 'internal'} doEval Which of these it is.
- * @property {{ source?: string, type: string }} [webWorkerData] Present for a Web Worker.
+ * @property {{ source?: string, type: string, url: string }} [webWorkerData] Present for a Web Worker.
  */
 
 const PRELUDE = path.join(__dirname, 'in-worker.js');
@@ -28,18 +29,23 @@ const REQUIRE = `process.getBuiltinModule('module').createRequire(${JSON.stringi
 /** A declaration that loads the prelude before a module's other imports. */
 const IMPORT = `import ${JSON.stringify(pathToFileURL(PRELUDE))};`;
 
-const MODULE_DECLARATION = /(^|[;}/])\s*(import|export)\s*[\s{*'"]/m;
+/** The key under which a worker finds the state of its guard. */
+const STATE = 'keyrum.guard';
 
 /**
  * Patches Node.js for the rest of the thread's life.
- * @param {() => boolean} isGuarded Returns whether a worker that starts now needs the prelude.
+ * @param {() => unknown} guardState Returns the value to share with a new worker, or undefined if it needs no guard.
  */
-function interceptWorkers(isGuarded) {
+function interceptWorkers(guardState) {
   const { postMessage } = MessagePort.prototype;
   MessagePort.prototype.postMessage = function (/** @type {any[]} */ ...args) {
     const [message] = args;
     const startsWorker = message?.type === 'loadScript' && message.mainThreadPort instanceof MessagePort;
-    if (startsWorker && isGuarded()) Object.assign(message, withPrelude(message));
+    const state = startsWorker && guardState();
+    if (state) {
+      setEnvironmentData(STATE, state);
+      Object.assign(message, withPrelude(message));
+    }
     return Reflect.apply(postMessage, this, args);
   };
 }
@@ -50,43 +56,60 @@ function interceptWorkers(isGuarded) {
  */
 function withPrelude({ filename, doEval, webWorkerData }) {
   if (webWorkerData) {
-    const { source = fs.readFileSync(filename, 'utf8'), type } = webWorkerData;
-    return { doEval: 'classic', webWorkerData: { ...webWorkerData, source: prepend(source, type === 'module') } };
+    // The worker reports a missing file as an event.
+    if (doEval === false && !fs.existsSync(filename)) return {};
+    const { source = fs.readFileSync(filename, 'utf8'), type, url } = webWorkerData;
+    const guarded = type === 'module' ? guardedModule(source) : guardedScript(source, url);
+    return { doEval: 'classic', webWorkerData: { ...webWorkerData, source: guarded } };
   }
   switch (doEval) {
     case false:
       return { doEval: 'classic', filename: `${REQUIRE}.runMain(${JSON.stringify(filename)})` };
-    case 'classic':
-      return { filename: prepend(filename) };
+    case 'classic': {
+      const script = asScript(filename);
+      return { filename: script === undefined ? guardedModule(filename) : guardedScript(script, '[worker eval]') };
+    }
     case 'data-url':
       return { filename: `data:text/javascript,${encodeURIComponent(`${IMPORT}import ${JSON.stringify(filename)}`)}` };
     default:
-      // The thread of the module loader's hooks runs only code of Node.js as its entry.
+      // The thread of the module loader's hooks has an entry point inside Node.js.
       return {};
   }
 }
 
 /**
- * Returns code that loads the prelude first. It keeps its line numbers, and its declarations cannot hide a global
- * variable from the prelude.
+ * The script stays separate, because its declarations could hide a global variable from the prelude.
  * @param {string} source
- * @param {boolean} [isModule] By default, Node.js decides by the syntax.
+ * @param {string} name
  */
-function prepend(source, isModule = false) {
-  if (!isModule && isScript(source)) return `${REQUIRE};(0, eval)(${JSON.stringify(source)})`;
-  const code = source.replace(/^#!/, '//');
-  // The remaining code is TypeScript, or a module that imports nothing.
-  return isModule || MODULE_DECLARATION.test(code) ? IMPORT + code : `${REQUIRE};{${code}\n}`;
+function guardedScript(source, name) {
+  return `${REQUIRE}.runScript(${JSON.stringify(source)}, ${JSON.stringify(name)})`;
 }
 
 /** @param {string} source */
-function isScript(source) {
+function guardedModule(source) {
+  return IMPORT + source.replace(/^#!/, '//');
+}
+
+/**
+ * Returns evaluated code without its types, or undefined if it is not a script.
+ * @param {string} source
+ */
+function asScript(source) {
   try {
     new Script(source);
-    return true;
+    return source;
+  } catch (error) {
+    if (String(error).includes('outside a module')) return undefined;
+  }
+  try {
+    const script = Module.stripTypeScriptTypes(source);
+    new Script(script);
+    return script;
   } catch {
-    return false;
+    // The worker runs the code as a module, or reports its syntax error.
+    return undefined;
   }
 }
 
-module.exports = { interceptWorkers };
+module.exports = { STATE, interceptWorkers };

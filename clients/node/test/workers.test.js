@@ -5,8 +5,10 @@ const assert = require('node:assert/strict');
 const { once } = require('node:events');
 const fs = require('node:fs');
 const http = require('node:http');
+const net = require('node:net');
 const path = require('node:path');
 const { test } = require('node:test');
+const tls = require('node:tls');
 const { pathToFileURL } = require('node:url');
 // As in an application that is loaded before the fixture.
 const { MessageChannel, SHARE_ENV, Worker } = require('node:worker_threads');
@@ -77,6 +79,18 @@ test('no variables take a worker to AWS', async () => {
   assert.equal(await unguarded(() => answerOf(PROBE, { eval: true })), 'AWS');
 });
 
+// Catches a pool that starts on import, and stays guarded in spite of `environment: false`.
+test('a running worker follows the guard of its file', async (context) => {
+  const code = `${builtin('worker_threads')}.parentPort.on('message', () => { ${PROBE} })`;
+  const worker = new Worker(code, { eval: true });
+  context.after(() => worker.terminate());
+  for (const isOn of [false, true]) {
+    setGuard(isOn);
+    worker.postMessage('send');
+    assert.match((await once(worker, 'message'))[0], isOn ? REFUSED : /^AWS$/);
+  }
+});
+
 test('the guard precedes each kind of entry, and its imports', async (context) => {
   const write = writer(context);
   const eager = write('eager.mjs', `${post(`await ${REQUEST}`)};`);
@@ -105,7 +119,7 @@ test("a worker's children get a dead endpoint", async () => {
   assert.equal(await answerOf(post(`String(${child})`), { eval: true }), 'http://127.0.0.1:1');
 });
 
-test("a worker's SDK does not reach AWS through a proxy", async (context) => {
+test("no client reaches AWS through a proxy, but a database's client can start TLS", async (context) => {
   const proxy = http.createServer().on('connect', (_, socket) => {
     socket.on('error', () => {}).once('data', () => socket.destroy());
     socket.write('HTTP/1.1 200 OK\r\n\r\n');
@@ -113,15 +127,15 @@ test("a worker's SDK does not reach AWS through a proxy", async (context) => {
   await once(proxy.listen(0, '127.0.0.1'), 'listening');
   context.after(() => proxy.close());
 
-  const code = `
-    const httpsAgent = new (require('node:https').Agent)({ proxyEnv: { HTTPS_PROXY: process.argv[2] } });
-    const { KMS } = require(${JSON.stringify(require.resolve('@aws-sdk/client-kms'))});
-    const credentials = { accessKeyId: 'test', secretAccessKey: 'test' };
-    new KMS({ region: 'us-east-1', maxAttempts: 1, credentials, requestHandler: { httpsAgent } })
-      .listKeys({})
-      .catch((error) => ${post('error.message')});`;
-  const argv = [`http://127.0.0.1:${/** @type {any} */ (proxy.address()).port}`];
-  assert.match(await answerOf(code, { eval: true, argv }), REFUSED);
+  const { port } = /** @type {net.AddressInfo} */ (proxy.address());
+  const agent = `new (${builtin('https')}.Agent)({ proxyEnv: { HTTPS_PROXY: 'http://127.0.0.1:${port}' } })`;
+  assert.match(await answerOf(`${builtin('https')}.globalAgent = ${agent}; ${PROBE}`, { eval: true }), REFUSED);
+
+  const host = 'orders.c1.us-east-1.rds.amazonaws.com';
+  const socket = net.connect({ host, port, family: 4, lookup: (_host, _options, found) => found(null, '127.0.0.1', 4) });
+  await once(socket, 'connect');
+  const [error] = await once(tls.connect({ socket, servername: host }), 'error');
+  assert.notEqual(error.name, 'KeyrumError');
 });
 
 test('a Web Worker has the guard', async (context) => {
@@ -158,6 +172,9 @@ test('a worker sees the same surroundings with and without the guard', async (co
     [facts('typeof require, __filename'), { eval: true }],
     [`#!/usr/bin/env node\n/* first */ 'use strict'; ${facts('0')}`, { eval: true }],
     [`var twice; function twice() {} const process = require('node:process'); ${facts('typeof twice')}`, { eval: true }],
+    [`const lexical = 1; ${facts("new Function('return lexical')()")}`, { eval: true }],
+    [`'use strict'; // import nothing\nfunction task(a: 1) {} ${facts('typeof globalThis.task')}`, { eval: true }],
+    [`var process = globalThis.process; await 0; ${facts('0')}`, { eval: true }],
     [`import('node:os').then(({ EOL }) => { ${facts('EOL')} })`, { eval: true }],
     [`import { EOL } from 'node:os'; ${facts('EOL, import.meta.main')}`, { eval: true }],
     [`const text = \`; import 'a'\`; ${facts('text')}`, { eval: true }],

@@ -1,6 +1,11 @@
 'use strict';
 
+// A test file's mocks of Node.js must neither break the fixture nor receive its patches.
+const mocked = ['child_process', 'fs', 'net', 'path', 'tls', 'url', 'vm', 'worker_threads'];
+for (const name of mocked) jest.doMock(name, () => ({}));
 const { useCluster } = require('../../jest.js');
+for (const name of mocked) jest.dontMock(name);
+
 const { away } = require('./away.js');
 const { causes } = require('./causes.js');
 const { hooks } = require('./hooks.js');
