@@ -61,9 +61,9 @@ class ReviewPlugin:
         """Attach the lines to a test's last report, which fails in strict mode."""
         report = (yield).get_result()
         if report.when == "call":
-            # pytest reports an expected failure as skipped, but that test has run.
+            # pytest reports an expected failure as skipped, but that test has run, and does not fail the session.
             is_expected_failure = report.skipped and hasattr(report, "wasxfail")
-            vars(item)[OUTCOME] = "failed" if is_expected_failure else report.outcome
+            vars(item)[OUTCOME] = "passed" if is_expected_failure else report.outcome
         if report.when != "teardown":
             return
 

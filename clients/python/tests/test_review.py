@@ -145,6 +145,13 @@ def test_strict_mode_fails_the_tests_of_all_workers(pytester: pytest.Pytester) -
     assert set(errors) == set(NOTICED) - {"intended", "failed", "own_cluster"}
 
 
+def test_an_expected_failure_hides_no_notice(pytester: pytest.Pytester) -> None:
+    expected = f"{IDLE}\n@pytest.mark.xfail(strict=True)\ndef test_expected(faulty): assert False"
+    result = pytester.runpytest_subprocess(f"{pytester.makepyfile(expected)}::test_expected")
+    result.assert_outcomes(xfailed=1, errors=1)
+    assert result.ret == pytest.ExitCode.TESTS_FAILED
+
+
 def test_a_shared_fault_waits_for_its_last_test(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     """Catches a notice for a fault that a later test meets, and a lost one for a fault that no test meets."""
     monkeypatch.setenv("KEYRUM_STRICT", "yes")
