@@ -138,12 +138,21 @@ impl FaultEffects {
     }
 }
 
-/// Returns whether an event changes nothing that a client has asked for, so that a lag hides no write with it.
+/// Returns whether an event changes nothing that a client can read, so that a lag hides no write with it.
 fn is_bookkeeping(event: &Event) -> bool {
     matches!(
         event,
         Event::KeyUsesRecorded { .. }
+            | Event::ClockAdvanced { .. }
             | Event::ClockConfirmed { .. }
+            | Event::DomainKeyAnnounced { .. }
+            | Event::DomainKeyConfirmed { .. }
+            | Event::DomainKeyActivated { .. }
+            | Event::DomainKeyAbandoned { .. }
+            | Event::DomainKeyWithdrawn { .. }
+            | Event::DomainKeyDestroyed { .. }
+            | Event::SecretsResealed { .. }
+            | Event::BackingKeyCleanupFinished { .. }
             | Event::FeatureLevelRaised { .. }
             | Event::UpgradeCompleted
             | Event::JoinCompleted
