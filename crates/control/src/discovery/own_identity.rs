@@ -96,6 +96,10 @@ impl Source {
         let mut name = name;
         for depth in 0..PROFILE_CHAIN_MAX {
             let setting = |setting: &str| Some(profiles.get(name)?.get(setting)?.as_str());
+            // The access key variables are this profile's source, and they lose a foreign secret anyway.
+            if setting("credential_source") == Some("Environment") {
+                return Some(Self::Harmless);
+            }
             if OPAQUE_SETTINGS.into_iter().any(|opaque| setting(opaque).is_some()) {
                 return Some(Self::Foreign);
             }
@@ -233,6 +237,12 @@ mod tests {
         [profile pod]
         role_arn = arn:known
         web_identity_token_file = token
+        [profile 'on keys']
+        role_arn = arn:known
+        credential_source = Environment
+        [profile instance]
+        role_arn = arn:known
+        credential_source = Ec2InstanceMetadata
         [profile settings]
         region = eu-west-1
         # aws_access_key_id = AKIAREAL";
@@ -272,6 +282,9 @@ mod tests {
             ("PROFILE=role", ""),
             ("PROFILE=pod", ""),
             ("PROFILE=misspelled", ""),
+            ("PROFILE=on keys", ""),
+            ("ACCESS_KEY_ID=AKIAREAL,SECRET_ACCESS_KEY=s,PROFILE=on keys", "SECRET_ACCESS_KEY=test"),
+            ("PROFILE=instance", &replaced_profile),
             ("PROFILE=real", &replaced_profile),
             ("PROFILE=sso", &replaced_profile),
             ("PROFILE=on sso", &replaced_profile),
