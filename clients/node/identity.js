@@ -44,8 +44,9 @@ function preferSelected(env) {
     const region = profileSettings(env).get('region');
     return { AWS_REGION: region, AWS_DEFAULT_REGION: region, ...env, AWS_PROFILE: undefined };
   }
-  // The explorer supplies its keys even if the initial profile has a role.
-  const hidesRole = env.AWS_ACCESS_KEY_ID === 'test' && env.AWS_PROFILE && profileSettings(env).has('role_arn');
+  // The explorer supplies its keys even if the initial profile has a role. With `credential_source`, the role needs them.
+  const profile = env.AWS_ACCESS_KEY_ID === 'test' && env.AWS_PROFILE ? profileSettings(env) : undefined;
+  const hidesRole = profile?.has('role_arn') && profile.get('credential_source') !== 'Environment';
   if (hasOwnKeys || !(isChanged || hidesRole) || !selectsIdentity(env)) return env;
   return { ...env, ...Object.fromEntries(KEYS.map((name) => [name, undefined])) };
 }

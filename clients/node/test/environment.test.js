@@ -15,7 +15,7 @@ const { missingSettings } = require('../aws-config.js');
 const { endpointVariables } = require('../environment.js');
 const { fixture } = require('../fixture.js');
 const { ENDPOINT_VARIABLES } = require('../services.js');
-const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
+const { STACK, isolateEnvironment, temporaryDirectory } = require('./isolation.js');
 
 isolateEnvironment();
 
@@ -155,6 +155,21 @@ test('an outer cluster and a proxy get no requests, even from a child with its o
 
   await afterAll();
   assert.deepEqual(process.env, copied);
+});
+
+test("a child keeps the access keys that its profile's role needs", async (context) => {
+  const original = process.env;
+  context.after(() => (process.env = original));
+  const AWS_CONFIG_FILE = path.join(temporaryDirectory(context), 'config');
+  const role = 'role_arn = arn:aws:iam::000000000000:role/app';
+  fs.writeFileSync(AWS_CONFIG_FILE, `[profile app]\n${role}\ncredential_source = Environment\n`);
+  process.env = { ...original, AWS_CONFIG_FILE, AWS_PROFILE: 'app', AWS_ACCESS_KEY_ID: 'test', AWS_SECRET_ACCESS_KEY: 'test' };
+
+  const { beforeAll, afterAll } = manualFixture({ seedFiles: [STACK] });
+  await beforeAll();
+  const caller = execFileSync(process.execPath, [require.resolve('./caller.js'), '{}'], { stdio: 'pipe' });
+  await afterAll();
+  assert.equal(String(caller), 'app');
 });
 
 test('a fixture can leave the environment unchanged, and its first test sees the keys in --data', async (context) => {
