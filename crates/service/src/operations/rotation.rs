@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use crate::clock::Scheduler;
 use crate::operations::metadata::Expiration;
-use crate::request::call_trace::{note_current_material, note_pending_rotation};
+use crate::request::call_trace::note_pending_rotation;
 use crate::request::pagination::{LIST_KEY_ROTATIONS, Markers, Page, PageRequest};
 use crate::request::resolve::AccountScope;
 use crate::{KeyInput, Operations, RequestContext, ServiceError};
@@ -157,10 +157,12 @@ impl Operations {
         if let Some(hold) = hold {
             hold.count_effect();
         }
-        if self.faults().required_waits().is_some()
-            && let Some(rotating) = self.log().applied_state().key(key)
-        {
-            note_current_material(rotating);
+        if self.faults().required_waits().is_some() {
+            // The rotation may have completed already, if its wait was cut short.
+            let state = self.log().applied_state();
+            if let Some(rotating) = state.key(key) {
+                note_pending_rotation(&state, rotating);
+            }
         }
         Ok(RotateKeyOnDemandOutput { key_arn: key_arn(self.region(), key.account, key.id) })
     }

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 use crate::one_node::one_node;
 
 /// Returns a root user's request context, whose request ID repeats `byte`.
-fn request(byte: u8) -> RequestContext {
+pub(crate) fn request(byte: u8) -> RequestContext {
     RequestContext {
         caller: Caller::root(&"us-east-1".parse().unwrap(), "111122223333".parse().unwrap()),
         based_on: Vec::new(),

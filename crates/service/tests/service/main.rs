@@ -4,3 +4,4 @@ mod domain_key;
 mod identities;
 mod last_use;
 mod one_node;
+mod required_waits;
