@@ -15,7 +15,8 @@ const { hasProfileEndpoint } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
 const { KeyrumError } = require('./errors.js');
 const { AWS_HOST, DEAD_ENDPOINT, ENDPOINT_VARIABLES, isAws } = require('./services.js');
-const { interceptWorkers } = require('./workers.js');
+const { realProcess } = require('./variables.js');
+const { interceptWorkers, sharedByte } = require('./workers.js');
 
 /** @typedef {Record<string, string | undefined>} Environment */
 
@@ -36,7 +37,7 @@ const LOOPBACK = /^(127\.|::1$)/;
 const GUARDS = Symbol.for('keyrum.guards');
 
 /** @type {Guard} */
-const own = { isOn: new Uint8Array(new SharedArrayBuffer(1)), hasEnded: () => false, refusal, withDeadEndpoints };
+const own = { isOn: sharedByte(), hasEnded: () => false, refusal, withDeadEndpoints };
 
 /**
  * Begins to guard the test file that is being loaded.
@@ -101,6 +102,16 @@ function install() {
     const guard = isTunneled && AWS_HOST.test(host) && active();
     return guard ? this.destroy(guard.refusal(host)) : setServername.call(this, host);
   };
+
+  // An earlier module, such as a worker's own `--require`, may have begun a request that still waits for its address.
+  for (const socket of /** @type {any} */ (realProcess)._getActiveHandles()) {
+    if (!socket.connecting) continue;
+    socket.on('lookup', (/** @type {unknown} */ _error, /** @type {string} */ address) => {
+      const host = socket._httpMessage?.getHeader('host');
+      const guard = AWS_HOST.test(host) && !LOOPBACK.test(address) && active();
+      if (guard) socket.destroy(guard.refusal(host));
+    });
+  }
 
   interceptChildren((env) => active()?.withDeadEndpoints(env) ?? env);
   interceptWorkers(() => active()?.isOn);

@@ -1,28 +1,22 @@
 declare const _exports: {
-    STATE: string;
+    SHARED: string;
     interceptWorkers: typeof interceptWorkers;
+    sharedByte: typeof sharedByte;
 };
 export = _exports;
-export type Entry = {
+export type Shared = {
     /**
-     * A path, the code itself or a `data:` URL.
+     * Whether the test file is guarded.
      */
-    filename: string;
+    isOn: Uint8Array;
     /**
-     * Which of these it is.
+     * Whether the worker has loaded the prelude, or need not have when it comes online.
      */
-    doEval: false | 'classic' | 'data-url' | 'internal';
-    /**
-     * Present for a Web Worker.
-     */
-    webWorkerData?: {
-        source?: string;
-        type: string;
-        url: string;
-    };
+    mayRun: Uint8Array;
 };
+declare const sharedByte: () => Uint8Array<SharedArrayBuffer>;
 /**
  * Patches Node.js for the rest of the thread's life.
- * @param {() => unknown} guardState Returns the value to share with a new worker, or undefined if it needs no guard.
+ * @param {() => Uint8Array | undefined} activeGuard Returns the byte `isOn`, or undefined if a new worker needs no guard.
  */
-declare function interceptWorkers(guardState: () => unknown): void;
+declare function interceptWorkers(activeGuard: () => Uint8Array | undefined): void;

@@ -1,115 +1,81 @@
 /**
- * Makes each new worker thread load `in-worker.js`, the prelude, before its entry point.
+ * Makes each new worker thread preload `in-worker.js`, the prelude, as if it had the option `--require`.
  *
  * A module may have taken the `Worker` class before the fixture was loaded, so its options are out of reach. But every
- * worker receives its code in a message, which this module rewrites.
+ * worker waits for a message with its code, and this module sends another one first. Node.js defines both messages in
+ * `lib/internal/main/worker_thread.js`.
  */
 'use strict';
 
-const fs = process.getBuiltinModule('node:fs');
-const Module = process.getBuiltinModule('node:module');
+const { subscribe } = process.getBuiltinModule('node:diagnostics_channel');
+const { errorMonitor } = process.getBuiltinModule('node:events');
 const path = process.getBuiltinModule('node:path');
-const { pathToFileURL } = process.getBuiltinModule('node:url');
-const { Script } = process.getBuiltinModule('node:vm');
 const { MessagePort, setEnvironmentData } = process.getBuiltinModule('node:worker_threads');
 
+const { KeyrumError } = require('./errors.js');
+
 /**
- * The fields of that message that name the code. Node.js defines them in `lib/internal/worker.js`.
- * @typedef {object} Entry
- * @property {string} filename A path, the code itself or a `data:` URL.
- * @property {false | 'classic' | 'data-url' | 'internal'} doEval Which of these it is.
- * @property {{ source?: string, type: string, url: string }} [webWorkerData] Present for a Web Worker.
+ * Bytes that a worker shares with its parent.
+ * @typedef {object} Shared
+ * @property {Uint8Array} isOn Whether the test file is guarded.
+ * @property {Uint8Array} mayRun Whether the worker has loaded the prelude, or need not have when it comes online.
  */
+
+/** The key under which a worker finds them. */
+const SHARED = 'keyrum.guard';
 
 const PRELUDE = path.join(__dirname, 'in-worker.js');
 
-/** An expression that loads the prelude, in a script or a module. */
-const REQUIRE = `process.getBuiltinModule('module').createRequire(${JSON.stringify(PRELUDE)})('./in-worker.js')`;
+/** Makes a worker call `process[stream].push(chunk, encoding)`. That array is its list of `--require` modules. */
+const PRELOAD = { type: 'stdioPayload', stream: '_preload_modules', chunks: [{ chunk: PRELUDE, encoding: PRELUDE }] };
 
-/** A declaration that loads the prelude before a module's other imports. */
-const IMPORT = `import ${JSON.stringify(pathToFileURL(PRELUDE))};`;
-
-/** The key under which a worker finds the state of its guard. */
-const STATE = 'keyrum.guard';
+const sharedByte = () => new Uint8Array(new SharedArrayBuffer(1));
 
 /**
  * Patches Node.js for the rest of the thread's life.
- * @param {() => unknown} guardState Returns the value to share with a new worker, or undefined if it needs no guard.
+ * @param {() => Uint8Array | undefined} activeGuard Returns the byte `isOn`, or undefined if a new worker needs no guard.
  */
-function interceptWorkers(guardState) {
+function interceptWorkers(activeGuard) {
+  /** The byte of the next worker that starts. */
+  let mayRun = sharedByte();
+
   const { postMessage } = MessagePort.prototype;
   MessagePort.prototype.postMessage = function (/** @type {any[]} */ ...args) {
     const [message] = args;
-    const startsWorker = message?.type === 'loadScript' && message.mainThreadPort instanceof MessagePort;
-    const state = startsWorker && guardState();
-    if (state) {
-      setEnvironmentData(STATE, state);
-      Object.assign(message, withPrelude(message));
+    if (message?.type === 'loadScript' && message.mainThreadPort instanceof MessagePort) {
+      const isOn = activeGuard();
+      // The thread of the module loader's hooks is online before its preloads run.
+      mayRun[0] = Number(!isOn || message.isInternal);
+      setEnvironmentData(SHARED, { isOn, mayRun });
+      if (isOn) postMessage.call(this, PRELOAD);
     }
     return Reflect.apply(postMessage, this, args);
   };
+
+  subscribe('worker_threads', (/** @type {any} */ { worker }) => {
+    if (activeGuard()) requirePrelude(worker, mayRun);
+    mayRun = sharedByte();
+  });
 }
 
 /**
- * @param {Entry} entry
- * @returns {Partial<Entry>} The fields to replace.
+ * Fails a worker that cannot load the prelude, with the cause.
+ * @param {import('node:worker_threads').Worker} worker
+ * @param {Uint8Array} mayRun
  */
-function withPrelude({ filename, doEval, webWorkerData }) {
-  if (webWorkerData) {
-    // The worker reports a missing file as an event.
-    if (doEval === false && !fs.existsSync(filename)) return {};
-    const { source = fs.readFileSync(filename, 'utf8'), type, url } = webWorkerData;
-    const guarded = type === 'module' ? guardedModule(source) : guardedScript(source, url);
-    return { doEval: 'classic', webWorkerData: { ...webWorkerData, source: guarded } };
-  }
-  switch (doEval) {
-    case false:
-      return { doEval: 'classic', filename: `${REQUIRE}.runMain(${JSON.stringify(filename)})` };
-    case 'classic': {
-      const script = asScript(filename);
-      return { filename: script === undefined ? guardedModule(filename) : guardedScript(script, '[worker eval]') };
-    }
-    case 'data-url':
-      return { filename: `data:text/javascript,${encodeURIComponent(`${IMPORT}import ${JSON.stringify(filename)}`)}` };
-    default:
-      // The thread of the module loader's hooks has an entry point inside Node.js.
-      return {};
-  }
+function requirePrelude(worker, mayRun) {
+  worker.on(errorMonitor, (/** @type {any} */ error) => {
+    if (error?.code !== 'ERR_ACCESS_DENIED' || !String(error.resource).startsWith(__dirname)) return;
+    error.message =
+      'a worker thread of a test file that uses Keyrum must load the guard that keeps it away from AWS. Add ' +
+      `--allow-fs-read=${__dirname} to its \`execArgv\`, or pass \`environment: false\``;
+  });
+  worker.once('online', () => {
+    if (Atomics.load(mayRun, 0)) return;
+    worker.terminate();
+    const cause = `Keyrum cannot keep a worker thread away from AWS on Node.js ${process.version}`;
+    worker.emit('error', new KeyrumError(`${cause}. Upgrade Keyrum, or pass \`environment: false\``));
+  });
 }
 
-/**
- * The script stays separate, because its declarations could hide a global variable from the prelude.
- * @param {string} source
- * @param {string} name
- */
-function guardedScript(source, name) {
-  return `${REQUIRE}.runScript(${JSON.stringify(source)}, ${JSON.stringify(name)})`;
-}
-
-/** @param {string} source */
-function guardedModule(source) {
-  return IMPORT + source.replace(/^#!/, '//');
-}
-
-/**
- * Returns evaluated code without its types, or undefined if it is not a script.
- * @param {string} source
- */
-function asScript(source) {
-  try {
-    new Script(source);
-    return source;
-  } catch (error) {
-    if (String(error).includes('outside a module')) return undefined;
-  }
-  try {
-    const script = Module.stripTypeScriptTypes(source);
-    new Script(script);
-    return script;
-  } catch {
-    // The worker runs the code as a module, or reports its syntax error.
-    return undefined;
-  }
-}
-
-module.exports = { STATE, interceptWorkers };
+module.exports = { SHARED, interceptWorkers, sharedByte };

@@ -17,6 +17,8 @@ const { guardFile, setGuard } = require('../guard.js');
 const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
 const { run } = require('./runners.js');
 
+const originalPostMessage = MessagePort.prototype.postMessage;
+
 isolateEnvironment();
 guardFile();
 
@@ -99,7 +101,6 @@ test('the guard precedes each kind of entry, and its imports', async (context) =
   for (const file of [write('main.cjs', PROBE), write('main.ts', `type A = 1; ${PROBE}`), write('main.js', importEager)]) {
     assert.match(await answerOf(file), REFUSED, file);
   }
-  assert.match(await answerOf(write('empty.js', ''), { execArgv: ['--import', eager] }), REFUSED);
   assert.match(await answerOf(new URL(`data:text/javascript;base64,${btoa(importEager)}`)), REFUSED);
 
   const nested = `new (${builtin('worker_threads')}.Worker)(${JSON.stringify(eager)}, { env: {} })`;
@@ -112,6 +113,44 @@ test('the guard precedes each kind of entry, and its imports', async (context) =
   ]) {
     assert.match(await answerOf(code, { eval: true }), REFUSED, code);
   }
+});
+
+test("the guard covers a worker's own preloads, whatever its entry", async (context) => {
+  const write = writer(context);
+  const imported = ['--import', write('imported.mjs', PROBE)];
+  // This request begins before the guard is loaded.
+  const required = ['--require', write('required.cjs', PROBE.replace('args.at(-1)(', 'setImmediate(args.at(-1), '))];
+
+  for (const execArgv of [imported, required]) {
+    assert.match(await answerOf(write('empty.js', ''), { execArgv }), REFUSED);
+    assert.match(await answerOf(new URL('data:text/javascript,'), { execArgv }), REFUSED);
+    assert.match(await answerOf('export {}', { eval: true, execArgv }), REFUSED);
+    assert.match(await answerOf('', { eval: true, execArgv: ['--input-type=module', ...execArgv] }), REFUSED);
+  }
+});
+
+test("the thread of the module loader's hooks has the guard", async (context) => {
+  const hooks = writer(context)('hooks.mjs', `export const initialize = async (port) => port.postMessage(await ${REQUEST});`);
+  const code = `
+    require('./guard.js').guardFile();
+    const { port1, port2 } = new MessageChannel();
+    require('node:module').register(${JSON.stringify(pathToFileURL(hooks))}, { data: port2, transferList: [port2] });
+    port1.once('message', console.log);`;
+  const { output } = await run(process.execPath, ['--no-warnings', '--eval', code]);
+  assert.match(output, REFUSED);
+});
+
+test('a worker that may not read the guard fails with the option that it needs', async () => {
+  const execArgv = ['--permission', '--allow-net', '--no-warnings'];
+  const error = await answerOf(PROBE, { eval: true, execArgv }).catch((error) => error);
+  const [option] = /--allow-fs-read=\S+/.exec(error.message) ?? assert.fail(error);
+  assert.match(await answerOf(PROBE, { eval: true, execArgv: [...execArgv, option] }), REFUSED);
+});
+
+// Catches a release of Node.js that starts its workers in another way.
+test('a worker that starts without the guard fails', async (context) => {
+  context.mock.method(MessagePort.prototype, 'postMessage', originalPostMessage);
+  await assert.rejects(answerOf('setInterval(() => {}, 1000)', { eval: true }), /cannot keep a worker thread away from AWS/);
 });
 
 test("a worker's children get a dead endpoint", async () => {
@@ -163,7 +202,7 @@ test('a worker sees the same surroundings with and without the guard', async (co
     ]);`;
   const preload = write('preload.mjs', 'globalThis.preloaded = true;');
 
-  /** @type {[string, import('node:worker_threads').WorkerOptions?][]} */
+  /** @type {[string | URL, import('node:worker_threads').WorkerOptions?][]} */
   const entries = [
     [write('main.cjs', facts('require.main === module, __filename'))],
     [write(`it's "main" #1.mjs`, facts('import.meta.main, import.meta.url')), { env: { OWN: '1' } }],
@@ -177,11 +216,13 @@ test('a worker sees the same surroundings with and without the guard', async (co
     [`var process = globalThis.process; await 0; ${facts('0')}`, { eval: true }],
     [`import('node:os').then(({ EOL }) => { ${facts('EOL')} })`, { eval: true }],
     [`import { EOL } from 'node:os'; ${facts('EOL, import.meta.main')}`, { eval: true }],
+    [facts('import.meta.main'), { eval: true, execArgv: ['--input-type=module'] }],
+    [new URL(`data:text/javascript,${encodeURIComponent(facts('import.meta.main'))}`)],
     [`const text = \`; import 'a'\`; ${facts('text')}`, { eval: true }],
   ];
   for (const [entry, own] of entries) {
     const start = () => answerOf(entry, { argv: ['a', 1], workerData: { b: 2 }, ...own });
-    assert.deepEqual(await start(), await unguarded(start), entry);
+    assert.deepEqual(await start(), await unguarded(start), String(entry));
   }
 
   await assert.rejects(answerOf(write('throws.js', "throw new RangeError('own')")), RangeError);
