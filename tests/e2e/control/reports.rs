@@ -109,6 +109,7 @@ async fn a_lag_needs_a_write_and_a_share_needs_a_match() {
     cluster.run("fault lag").await;
     cluster.call_until_ok("Encrypt", &json!({ "KeyId": key, "Plaintext": "YQ==" })).await;
     cluster.run("clock advance 1s").await;
+    cluster.run("domain-key rotate").await;
     assert_eq!(cluster.call("DescribeKey", &missing).await.status, 400);
     assert_lines(&diagnosis(&cluster).await, &[]);
     assert!(!cluster.run("test calls --json").await.contains("old state"));
