@@ -21,12 +21,35 @@ const Runner = Reflect.get(vitest, 'TestRunner') ?? (await importFormer(FORMER_M
 const hooksOf = runner?.getSuiteHooks ?? runner?.getHooks;
 
 guardFile();
-// Without isolation, the process goes on with another file. Its `useCluster` turns the guard on again.
+// Without isolation, the process goes on with another file. That file may not use Keyrum.
 if (Runner) {
   const { onBeforeCollect } = Runner.prototype;
   Runner.prototype.onBeforeCollect = function (/** @type {unknown[]} */ ...args) {
     setGuard(false);
+    if (this.moduleRunner?.evaluatedModules) guardOnImport(this.moduleRunner);
     return onBeforeCollect?.apply(this, args);
+  };
+}
+
+/**
+ * Turns the guard on when a file imports this module or one that depends on it, which Vitest takes from its cache.
+ * @param {any} moduleRunner
+ */
+function guardOnImport(moduleRunner) {
+  const { evaluatedModules } = moduleRunner;
+  const loaded = [...evaluatedModules.idToModuleMap.values()];
+  const dependents = new Set(loaded.filter(({ file }) => file === import.meta.filename));
+  for (const module of dependents) {
+    for (const id of module?.importers ?? []) dependents.add(evaluatedModules.getModuleById(id));
+  }
+
+  const { cachedRequest } = Object.getPrototypeOf(moduleRunner);
+  moduleRunner.cachedRequest = (/** @type {unknown[]} */ ...args) => {
+    if (dependents.has(args[1])) {
+      delete moduleRunner.cachedRequest;
+      guardFile();
+    }
+    return cachedRequest.apply(moduleRunner, args);
   };
 }
 

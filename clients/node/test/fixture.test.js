@@ -7,7 +7,7 @@ const path = require('node:path');
 const { test } = require('node:test');
 
 const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
-const { FRAMEWORKS, run } = require('./runners.js');
+const { FRAMEWORKS, ROOT, run } = require('./runners.js');
 
 const CONFIG = `
 [default]
@@ -127,6 +127,34 @@ test('names that were imported before the fixture start nothing for AWS', async 
 });
 
 // Catches a reset before a subtest, which deletes the keys of its parent.
+// Catches a later file whose imports reach AWS, because the fixture's module is not evaluated again.
+test('without isolation, Vitest guards exactly the files that import the fixture', async (context) => {
+  const project = temporaryDirectory(context);
+  const filter = (/** @type {string} */ file) => file !== path.join(ROOT, 'node_modules');
+  fs.cpSync(ROOT, path.join(project, 'node_modules/keyrum'), { recursive: true, filter });
+  fs.symlinkSync(path.join(ROOT, 'node_modules/vitest'), path.join(project, 'node_modules/vitest'));
+
+  const testFile = (/** @type {string} */ first, /** @type {string} */ expected) => `${first}
+    import { expect, test } from 'vitest';
+    process.getBuiltinModule('dns').lookup = (...args) => args.at(-1)(new Error('AWS'));
+    const error = await fetch('https://kms.us-east-1.amazonaws.com').catch(({ cause }) => cause);
+    test('imports', () => expect(error.message).toMatch(${expected}));`;
+  const files = {
+    'vitest.config.mjs': `import { BaseSequencer } from 'vitest/node';
+      class sequencer extends BaseSequencer { sort = (files) => files.toSorted((a, b) => a.moduleId.localeCompare(b.moduleId)); }
+      export default { test: { isolate: false, maxWorkers: 1, sequence: { sequencer } } };`,
+    'helper.mjs': "export * from 'keyrum/vitest';",
+    '1.test.mjs': testFile("import './helper.mjs';", '/was not sent/'),
+    '2.test.mjs': testFile('', '/^AWS$/'),
+    '3.test.mjs': testFile("import './helper.mjs';", '/was not sent/'),
+    '4.test.mjs': testFile("import 'keyrum/vitest';", '/was not sent/'),
+  };
+  for (const [name, code] of Object.entries(files)) fs.writeFileSync(path.join(project, name), code);
+
+  const { output } = await run(process.execPath, ['node_modules/vitest/vitest.mjs', 'run'], {}, project);
+  assert.match(output, /Tests {2}4 passed/);
+});
+
 test("a subtest shares its parent's state", async () => {
   const { status, output } = await run(process.execPath, ['test/frameworks/subtests.js']);
   assert.equal(status, 0, output);
