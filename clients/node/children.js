@@ -22,11 +22,15 @@ function interceptChildren(childVariables) {
   // All functions of `node:child_process` end in these two, even if the application has already imported them.
   /** @type {any[]} */
   const owners = [ChildProcess.prototype];
+  const { noDeprecation } = realProcess;
   try {
+    // With `--pending-deprecation`, each thread would warn about this call.
+    Reflect.set(realProcess, 'noDeprecation', true);
     owners.push(/** @type {any} */ (realProcess).binding('spawn_sync'));
   } catch {
     // The permission model of Node.js withholds this binding. `asRole` does not depend on it.
   }
+  Reflect.set(realProcess, 'noDeprecation', noDeprecation);
   const restorers = owners.map((owner) => {
     const { spawn } = owner;
     owner.spawn = function (/** @type {{ envPairs?: string[] }} */ options, /** @type {unknown[]} */ ...more) {

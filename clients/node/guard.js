@@ -85,7 +85,7 @@ function install() {
     const given = Array.isArray(args[0]) ? args[0] : args;
     const hasOptions = typeof given[0] === 'object';
     const options = hasOptions ? given[0] : { port: given[0], host: given[1] };
-    const guard = AWS_HOST.test(String(options?.host)) && API_PORTS.includes(Number(options.port)) && active();
+    const guard = isAwsApi(options?.host, options?.port) && active();
     if (!guard) return Reflect.apply(connect, this, args);
 
     const lookup = loopbackOnly(options.lookup, guard.refusal(options.host));
@@ -106,20 +106,28 @@ function install() {
   // An earlier module, such as a worker's own `--require`, may have begun a request that still waits for its address.
   for (const socket of /** @type {any} */ (realProcess)._getActiveHandles()) {
     if (!socket.connecting) continue;
-    socket.on('lookup', (/** @type {unknown} */ _error, /** @type {string} */ address) => {
-      const host = socket._httpMessage?.getHeader('host');
-      const guard = AWS_HOST.test(host) && !LOOPBACK.test(address) && active();
-      if (guard) socket.destroy(guard.refusal(host));
+    socket.on('connectionAttempt', (/** @type {string} */ address, /** @type {number} */ port) => {
+      const guard = isAwsApi(socket._host, port) && !LOOPBACK.test(address) && active();
+      // Node.js still uses the socket after this event.
+      if (guard) process.nextTick(() => socket.destroy(guard.refusal(socket._host)));
     });
   }
 
   interceptChildren((env) => active()?.withDeadEndpoints(env) ?? env);
-  interceptWorkers(() => active()?.isOn);
+  interceptWorkers(() => (active() ?? [...guards].at(-1))?.isOn);
   return guards;
 }
 
 /**
- * Returns a DNS look-up that fails, unless the connection has its own and that one stays on this machine, as a mock's does.
+ * @param {unknown} host
+ * @param {unknown} port
+ */
+function isAwsApi(host, port) {
+  return AWS_HOST.test(String(host)) && API_PORTS.includes(Number(port));
+}
+
+/**
+ * Returns a DNS look-up that fails, unless the connection has its own that stays on this machine, as a mock's does.
  * @param {import('node:net').LookupFunction | undefined} lookup
  * @param {Error} refused
  * @returns {import('node:net').LookupFunction}

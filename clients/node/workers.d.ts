@@ -17,6 +17,7 @@ export type Shared = {
 declare const sharedByte: () => Uint8Array<SharedArrayBuffer>;
 /**
  * Patches Node.js for the rest of the thread's life.
- * @param {() => Uint8Array | undefined} activeGuard Returns the byte `isOn`, or undefined if a new worker needs no guard.
+ * @param {() => Uint8Array | undefined} guardSwitch Returns the byte `isOn`, unless the test file has no guard. A
+ *   worker that starts while it is off needs the prelude too, because it may outlast the block that turned it off.
  */
-declare function interceptWorkers(activeGuard: () => Uint8Array | undefined): void;
+declare function interceptWorkers(guardSwitch: () => Uint8Array | undefined): void;

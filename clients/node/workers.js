@@ -10,7 +10,7 @@
 const { subscribe } = process.getBuiltinModule('node:diagnostics_channel');
 const { errorMonitor } = process.getBuiltinModule('node:events');
 const path = process.getBuiltinModule('node:path');
-const { MessagePort, setEnvironmentData } = process.getBuiltinModule('node:worker_threads');
+const { MessagePort } = process.getBuiltinModule('node:worker_threads');
 
 const { KeyrumError } = require('./errors.js');
 
@@ -21,7 +21,7 @@ const { KeyrumError } = require('./errors.js');
  * @property {Uint8Array} mayRun Whether the worker has loaded the prelude, or need not have when it comes online.
  */
 
-/** The key under which a worker finds them. */
+/** The key under which a worker finds them in its environment data. */
 const SHARED = 'keyrum.guard';
 
 const PRELUDE = path.join(__dirname, 'in-worker.js');
@@ -33,27 +33,29 @@ const sharedByte = () => new Uint8Array(new SharedArrayBuffer(1));
 
 /**
  * Patches Node.js for the rest of the thread's life.
- * @param {() => Uint8Array | undefined} activeGuard Returns the byte `isOn`, or undefined if a new worker needs no guard.
+ * @param {() => Uint8Array | undefined} guardSwitch Returns the byte `isOn`, unless the test file has no guard. A
+ *   worker that starts while it is off needs the prelude too, because it may outlast the block that turned it off.
  */
-function interceptWorkers(activeGuard) {
+function interceptWorkers(guardSwitch) {
   /** The byte of the next worker that starts. */
   let mayRun = sharedByte();
 
   const { postMessage } = MessagePort.prototype;
   MessagePort.prototype.postMessage = function (/** @type {any[]} */ ...args) {
     const [message] = args;
-    if (message?.type === 'loadScript' && message.mainThreadPort instanceof MessagePort) {
-      const isOn = activeGuard();
+    const isOn = message?.type === 'loadScript' && message.mainThreadPort instanceof MessagePort && guardSwitch();
+    if (isOn) {
       // The thread of the module loader's hooks is online before its preloads run.
-      mayRun[0] = Number(!isOn || message.isInternal);
-      setEnvironmentData(SHARED, { isOn, mayRun });
-      if (isOn) postMessage.call(this, PRELOAD);
+      mayRun[0] = Number(message.isInternal);
+      message.environmentData = new Map(message.environmentData).set(SHARED, { isOn, mayRun });
+      postMessage.call(this, PRELOAD);
     }
     return Reflect.apply(postMessage, this, args);
   };
 
   subscribe('worker_threads', (/** @type {any} */ { worker }) => {
-    if (activeGuard()) requirePrelude(worker, mayRun);
+    const isOn = guardSwitch();
+    if (isOn) requirePrelude(worker, { isOn, mayRun });
     mayRun = sharedByte();
   });
 }
@@ -61,17 +63,17 @@ function interceptWorkers(activeGuard) {
 /**
  * Fails a worker that cannot load the prelude, with the cause.
  * @param {import('node:worker_threads').Worker} worker
- * @param {Uint8Array} mayRun
+ * @param {Shared} shared
  */
-function requirePrelude(worker, mayRun) {
+function requirePrelude(worker, { isOn, mayRun }) {
   worker.on(errorMonitor, (/** @type {any} */ error) => {
     if (error?.code !== 'ERR_ACCESS_DENIED' || !String(error.resource).startsWith(__dirname)) return;
     error.message =
       'a worker thread of a test file that uses Keyrum must load the guard that keeps it away from AWS. Add ' +
-      `--allow-fs-read=${__dirname} to its \`execArgv\`, or pass \`environment: false\``;
+      `--allow-fs-read=${__dirname} to its \`execArgv\``;
   });
   worker.once('online', () => {
-    if (Atomics.load(mayRun, 0)) return;
+    if (Atomics.load(mayRun, 0) || !Atomics.load(isOn, 0)) return;
     worker.terminate();
     const cause = `Keyrum cannot keep a worker thread away from AWS on Node.js ${process.version}`;
     worker.emit('error', new KeyrumError(`${cause}. Upgrade Keyrum, or pass \`environment: false\``));

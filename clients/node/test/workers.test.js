@@ -60,14 +60,18 @@ function writer(context) {
 }
 
 /**
+ * Runs a worker as a file without a fixture does.
  * @template T
- * @param {() => T} start
+ * @param {() => Promise<T>} start
  */
-function unguarded(start) {
+async function unguarded(start) {
+  const { postMessage } = MessagePort.prototype;
+  MessagePort.prototype.postMessage = originalPostMessage;
   setGuard(false);
   try {
-    return start();
+    return await start();
   } finally {
+    MessagePort.prototype.postMessage = postMessage;
     setGuard(true);
   }
 }
@@ -81,15 +85,18 @@ test('no variables take a worker to AWS', async () => {
   assert.equal(await unguarded(() => answerOf(PROBE, { eval: true })), 'AWS');
 });
 
-// Catches a pool that starts on import, and stays guarded in spite of `environment: false`.
+// Catches a pool that keeps the setting of `environment` that it was started under.
 test('a running worker follows the guard of its file', async (context) => {
   const code = `${builtin('worker_threads')}.parentPort.on('message', () => { ${PROBE} })`;
-  const worker = new Worker(code, { eval: true });
-  context.after(() => worker.terminate());
-  for (const isOn of [false, true]) {
-    setGuard(isOn);
-    worker.postMessage('send');
-    assert.match((await once(worker, 'message'))[0], isOn ? REFUSED : /^AWS$/);
+  for (const startsGuarded of [true, false]) {
+    setGuard(startsGuarded);
+    const worker = new Worker(code, { eval: true });
+    context.after(() => worker.terminate());
+    for (const isOn of [false, true]) {
+      setGuard(isOn);
+      worker.postMessage('send');
+      assert.match((await once(worker, 'message'))[0], isOn ? REFUSED : /^AWS$/);
+    }
   }
 });
 
@@ -118,8 +125,10 @@ test('the guard precedes each kind of entry, and its imports', async (context) =
 test("the guard covers a worker's own preloads, whatever its entry", async (context) => {
   const write = writer(context);
   const imported = ['--import', write('imported.mjs', PROBE)];
-  // This request begins before the guard is loaded.
-  const required = ['--require', write('required.cjs', PROBE.replace('args.at(-1)(', 'setImmediate(args.at(-1), '))];
+  // This request begins before the guard is loaded. Its address is not loopback, but stays on this machine.
+  const early = `${builtin('dns')}.lookup = (...args) => setImmediate(args.at(-1), null, [{ address: '0.0.0.0', family: 4 }]);
+    fetch('https://kms.us-east-1.amazonaws.com').catch(({ cause }) => ${post('cause.message')});`;
+  const required = ['--require', write('required.cjs', early)];
 
   for (const execArgv of [imported, required]) {
     assert.match(await answerOf(write('empty.js', ''), { execArgv }), REFUSED);
@@ -127,6 +136,14 @@ test("the guard covers a worker's own preloads, whatever its entry", async (cont
     assert.match(await answerOf('export {}', { eval: true, execArgv }), REFUSED);
     assert.match(await answerOf('', { eval: true, execArgv: ['--input-type=module', ...execArgv] }), REFUSED);
   }
+});
+
+// Catches a nested worker that takes the place of its parent in the check that the guard was loaded.
+test("a worker's preload can import a fixture and start a worker", async (context) => {
+  const setup = `require(${JSON.stringify(require.resolve('../guard.js'))}).guardFile();
+    if (${builtin('worker_threads')}.workerData) new (${builtin('worker_threads')}.Worker)('', { eval: true });`;
+  const execArgv = ['--require', writer(context)('setup.cjs', setup)];
+  assert.match(await answerOf(PROBE, { eval: true, execArgv, workerData: true }), /was not sent/);
 });
 
 test("the thread of the module loader's hooks has the guard", async (context) => {
@@ -218,6 +235,7 @@ test('a worker sees the same surroundings with and without the guard', async (co
     [`import { EOL } from 'node:os'; ${facts('EOL, import.meta.main')}`, { eval: true }],
     [facts('import.meta.main'), { eval: true, execArgv: ['--input-type=module'] }],
     [new URL(`data:text/javascript,${encodeURIComponent(facts('import.meta.main'))}`)],
+    [`setImmediate(() => { ${facts('0')} })`, { eval: true, execArgv: ['--pending-deprecation', '--throw-deprecation'] }],
     [`const text = \`; import 'a'\`; ${facts('text')}`, { eval: true }],
   ];
   for (const [entry, own] of entries) {
