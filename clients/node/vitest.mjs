@@ -20,11 +20,20 @@ const Runner = Reflect.get(vitest, 'TestRunner') ?? (await importFormer(FORMER_M
 /** @type {(suite: unknown) => SuiteHooks} */
 const hooksOf = runner?.getSuiteHooks ?? runner?.getHooks;
 
-guardFile();
-// Without isolation, the process goes on with another file. That file may not use Keyrum.
+let hasEnded = false;
+guardFile(() => hasEnded);
+
+// The process can go on with a file that does not use Keyrum.
 if (Runner) {
-  const { onBeforeCollect } = Runner.prototype;
+  const { onAfterRunSuite, onBeforeCollect } = Runner.prototype;
+  // In the `vm` pools, each file can have its own copy of this module and of `Runner`.
+  Runner.prototype.onAfterRunSuite = function (/** @type {object} */ suite) {
+    hasEnded ||= 'filepath' in suite && this.config.pool.startsWith('vm');
+    return onAfterRunSuite?.call(this, suite);
+  };
+  // Otherwise the files share one copy, unless each has its own process.
   Runner.prototype.onBeforeCollect = function (/** @type {unknown[]} */ ...args) {
+    hasEnded = false;
     setGuard(false);
     if (this.moduleRunner?.evaluatedModules) guardOnImport(this.moduleRunner);
     return onBeforeCollect?.apply(this, args);

@@ -127,8 +127,8 @@ test('names that were imported before the fixture start nothing for AWS', async 
 });
 
 // Catches a reset before a subtest, which deletes the keys of its parent.
-// Catches a later file whose imports reach AWS, because the fixture's module is not evaluated again.
-test('without isolation, Vitest guards exactly the files that import the fixture', async (context) => {
+// Catches a file that keeps the guard of the previous one, or whose imports reach AWS because the fixture is cached.
+test('in a shared process, Vitest guards exactly the files that import the fixture', async (context) => {
   const project = temporaryDirectory(context);
   const filter = (/** @type {string} */ file) => file !== path.join(ROOT, 'node_modules');
   fs.cpSync(ROOT, path.join(project, 'node_modules/keyrum'), { recursive: true, filter });
@@ -142,17 +142,19 @@ test('without isolation, Vitest guards exactly the files that import the fixture
   const files = {
     'vitest.config.mjs': `import { BaseSequencer } from 'vitest/node';
       class sequencer extends BaseSequencer { sort = (files) => files.toSorted((a, b) => a.moduleId.localeCompare(b.moduleId)); }
-      export default { test: { isolate: false, maxWorkers: 1, sequence: { sequencer } } };`,
+      export default { test: { maxWorkers: 1, sequence: { sequencer } } };`,
     'helper.mjs': "export * from 'keyrum/vitest';",
     '1.test.mjs': testFile("import './helper.mjs';", '/was not sent/'),
-    '2.test.mjs': testFile('', '/^AWS$/'),
+    '2.test.mjs': testFile('', '/^(Error: )?AWS$/'),
     '3.test.mjs': testFile("import './helper.mjs';", '/was not sent/'),
     '4.test.mjs': testFile("import 'keyrum/vitest';", '/was not sent/'),
   };
   for (const [name, code] of Object.entries(files)) fs.writeFileSync(path.join(project, name), code);
 
-  const { output } = await run(process.execPath, ['node_modules/vitest/vitest.mjs', 'run'], {}, project);
-  assert.match(output, /Tests {2}4 passed/);
+  for (const option of ['--no-isolate', '--pool=vmThreads']) {
+    const { output } = await run(process.execPath, ['node_modules/vitest/vitest.mjs', 'run', option], {}, project);
+    assert.match(output, /Tests {2}4 passed/);
+  }
 });
 
 test("a subtest shares its parent's state", async () => {
