@@ -1,7 +1,7 @@
 declare const _exports: {
     fixture: typeof fixture;
+    forgetFile: typeof forgetFile;
     guardFile: (hasEnded?: () => boolean) => void;
-    setGuard: (isOn: boolean) => void;
 };
 export = _exports;
 import { Cluster, fixtureParts } from './cluster.js';
@@ -44,3 +44,5 @@ export type Fixture = {
  * @returns {Fixture}
  */
 declare function fixture(options: import('./index.js').FixtureOptions | undefined, hooks: Hooks, classify?: (context?: any) => 'alone' | 'concurrent' | 'subtest' | 'concurrent-subtest', describe?: (context?: any) => TestInfo): Fixture;
+/** Forgets the previous test file, if the next one shares this module. */
+declare function forgetFile(): void;

@@ -230,5 +230,11 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
   return { cluster: own.cluster, timeout, endTest, printReport, reviewTest };
 }
 
+/** Forgets the previous test file, if the next one shares this module. */
+function forgetFile() {
+  hasGuardedFixture = false;
+  setGuard(false);
+}
+
 // If Vitest inlines this package, its own import of guard.js would be another copy.
-module.exports = { fixture, guardFile, setGuard };
+module.exports = { fixture, forgetFile, guardFile };

@@ -3,7 +3,7 @@ import { getCallSites } from 'node:util';
 
 import * as vitest from 'vitest';
 
-import { fixture, guardFile, setGuard } from './fixture.js';
+import { fixture, forgetFile, guardFile } from './fixture.js';
 
 /** @import { Hook, Hooks } from './fixture.js' */
 
@@ -25,16 +25,23 @@ guardFile(() => hasEnded);
 
 // The process can go on with a file that does not use Keyrum.
 if (Runner) {
-  const { onAfterRunSuite, onBeforeCollect } = Runner.prototype;
+  const { onAfterRunSuite, onBeforeCollect, onBeforeRunSuite } = Runner.prototype;
   // In the `vm` pools, each file can have its own copy of this module and of `Runner`.
-  Runner.prototype.onAfterRunSuite = function (/** @type {object} */ suite) {
-    hasEnded ||= 'filepath' in suite && this.config.pool.startsWith('vm');
+  /** @type {(suite: any, runner: any) => boolean} */
+  const isVmFile = (suite, { config }) => 'filepath' in suite && config.pool.startsWith('vm');
+  Runner.prototype.onBeforeRunSuite = function (/** @type {any} */ suite) {
+    // A file that is skipped, or has failed to load, gets no `onAfterRunSuite`.
+    hasEnded ||= isVmFile(suite, this) && (suite.result?.state === 'fail' || ['skip', 'todo'].includes(suite.mode));
+    return onBeforeRunSuite?.call(this, suite);
+  };
+  Runner.prototype.onAfterRunSuite = function (/** @type {any} */ suite) {
+    hasEnded ||= isVmFile(suite, this);
     return onAfterRunSuite?.call(this, suite);
   };
   // Otherwise the files share one copy, unless each has its own process.
   Runner.prototype.onBeforeCollect = function (/** @type {unknown[]} */ ...args) {
     hasEnded = false;
-    setGuard(false);
+    forgetFile();
     if (this.moduleRunner?.evaluatedModules) guardOnImport(this.moduleRunner);
     return onBeforeCollect?.apply(this, args);
   };
@@ -46,15 +53,15 @@ if (Runner) {
  */
 function guardOnImport(moduleRunner) {
   const { evaluatedModules } = moduleRunner;
-  const loaded = [...evaluatedModules.idToModuleMap.values()];
-  const dependents = new Set(loaded.filter(({ file }) => file === import.meta.filename));
+  const isFixture = (/** @type {any} */ module) => module.file === import.meta.filename;
+  const dependents = new Set(evaluatedModules.idToModuleMap.values().filter(isFixture));
   for (const module of dependents) {
     for (const id of module?.importers ?? []) dependents.add(evaluatedModules.getModuleById(id));
   }
 
   const { cachedRequest } = Object.getPrototypeOf(moduleRunner);
   moduleRunner.cachedRequest = (/** @type {unknown[]} */ ...args) => {
-    if (dependents.has(args[1])) {
+    if (isFixture(args[1]) || dependents.has(args[1])) {
       delete moduleRunner.cachedRequest;
       guardFile();
     }

@@ -69,7 +69,7 @@ function requirePrelude(worker, { isOn, mayRun }) {
   worker.on(errorMonitor, (/** @type {any} */ error) => {
     if (error?.code !== 'ERR_ACCESS_DENIED' || !String(error.resource).startsWith(__dirname)) return;
     error.message =
-      'a worker thread of a test file that uses Keyrum must load the guard that keeps it away from AWS. Add ' +
+      'a worker thread must load the guard that keeps tests away from AWS, because a Keyrum fixture is loaded. Add ' +
       `--allow-fs-read=${__dirname} to its \`execArgv\``;
   });
   worker.once('online', () => {

@@ -134,6 +134,7 @@ test('in a shared process, Vitest guards exactly the files that import the fixtu
   fs.cpSync(ROOT, path.join(project, 'node_modules/keyrum'), { recursive: true, filter });
   fs.symlinkSync(path.join(ROOT, 'node_modules/vitest'), path.join(project, 'node_modules/vitest'));
 
+  const [GUARDED, UNGUARDED] = ['/was not sent/', '/^(Error: )?AWS$/'];
   const testFile = (/** @type {string} */ first, /** @type {string} */ expected) => `${first}
     import { expect, test } from 'vitest';
     process.getBuiltinModule('dns').lookup = (...args) => args.at(-1)(new Error('AWS'));
@@ -144,16 +145,21 @@ test('in a shared process, Vitest guards exactly the files that import the fixtu
       class sequencer extends BaseSequencer { sort = (files) => files.toSorted((a, b) => a.moduleId.localeCompare(b.moduleId)); }
       export default { test: { maxWorkers: 1, sequence: { sequencer } } };`,
     'helper.mjs': "export * from 'keyrum/vitest';",
-    '1.test.mjs': testFile("import './helper.mjs';", '/was not sent/'),
-    '2.test.mjs': testFile('', '/^(Error: )?AWS$/'),
-    '3.test.mjs': testFile("import './helper.mjs';", '/was not sent/'),
-    '4.test.mjs': testFile("import 'keyrum/vitest';", '/was not sent/'),
+    '1.test.mjs': testFile("import './helper.mjs';", GUARDED),
+    '2.test.mjs': testFile('', UNGUARDED),
+    '3.test.mjs': testFile("import './helper.mjs';", GUARDED),
+    '4.test.mjs': testFile("import 'keyrum/vitest';", GUARDED),
+    '5.test.mjs': "import { useCluster } from 'keyrum/vitest'; useCluster(); throw new Error('as intended');",
+    '6.test.mjs': testFile('', UNGUARDED),
+    '7.test.mjs': "import 'keyrum/vitest'; import { test } from 'vitest'; test.skip('all');",
+    '8.test.mjs': testFile('', UNGUARDED),
+    '9.test.mjs': testFile("import { useCluster } from 'keyrum/vitest'; useCluster({ environment: false });", UNGUARDED),
   };
   for (const [name, code] of Object.entries(files)) fs.writeFileSync(path.join(project, name), code);
 
   for (const option of ['--no-isolate', '--pool=vmThreads']) {
     const { output } = await run(process.execPath, ['node_modules/vitest/vitest.mjs', 'run', option], {}, project);
-    assert.match(output, /Tests {2}4 passed/);
+    assert.match(output, /Tests {2}7 passed \| 1 skipped/);
   }
 });
 
