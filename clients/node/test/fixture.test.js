@@ -126,7 +126,6 @@ test('names that were imported before the fixture start nothing for AWS', async 
   assert.equal(status, 0, output);
 });
 
-// Catches a reset before a subtest, which deletes the keys of its parent.
 // Catches a file that keeps the guard of the previous one, or whose imports reach AWS because the fixture is cached.
 test('in a shared process, Vitest guards exactly the files that import the fixture', async (context) => {
   const project = temporaryDirectory(context);
@@ -163,6 +162,7 @@ test('in a shared process, Vitest guards exactly the files that import the fixtu
   }
 });
 
+// Catches a reset before a subtest, which deletes the keys of its parent.
 test("a subtest shares its parent's state", async () => {
   const { status, output } = await run(process.execPath, ['test/frameworks/subtests.js']);
   assert.equal(status, 0, output);
