@@ -37,7 +37,7 @@ configs:
       ]
 
 x-keyrum: &keyrum
-  image: keyrum:2.0.0
+  image: keyrum:3.0.0
   configs: [topology]
   # Compose replaces a container when its labels change, but not when the content of a config does.
   labels: {keyrum.topology: *topology}

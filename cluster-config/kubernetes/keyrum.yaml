@@ -50,7 +50,7 @@ spec:
         - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: *labels}}
       containers:
         - name: keyrum
-          image: keyrum:2.0.0
+          image: keyrum:3.0.0
           command:
             - sh
             - -euc
@@ -122,7 +122,7 @@ spec:
         - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: *labels}}
       containers:
         - name: keyrum
-          image: keyrum:2.0.0
+          image: keyrum:3.0.0
           command:
             - sh
             - -euc

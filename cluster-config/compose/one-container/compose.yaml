@@ -8,7 +8,7 @@
 # only on 127.0.0.1.
 services:
   keyrum:
-    image: keyrum:2.0.0
+    image: keyrum:3.0.0
     ports: ["127.0.0.1:4566:4566"]
     volumes: ["keyrum:/var/lib/keyrum"]
 
