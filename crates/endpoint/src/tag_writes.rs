@@ -83,7 +83,7 @@ impl Step {
     }
 
     /// Returns whether the response to the first step leaves the keys to be written. Otherwise it is the change's own
-    /// response: an error, or the result from a node of 1.10.0, which ignores steps.
+    /// response, which is an error.
     pub(crate) fn is_confirmed(response: &HttpResponse) -> bool {
         response.headers().contains_key(STEP_HEADER)
     }

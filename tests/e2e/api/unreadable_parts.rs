@@ -133,6 +133,8 @@ async fn an_edit_from_before_the_upgrade_is_a_gap() {
         keyrum_prerequisites::Prerequisite::Released.skip();
         return;
     };
+    // The last release that stored no baseline.
+    let old_binary = std::path::Path::new(&previous_binary).with_file_name("keyrum-1.10.0");
     let keys = "keys: [{id: mrk-1234abcd12ab34cd56ef1234567890ab, replicas: [eu-west-1]}]";
     let role = ("aws_iam_role", "app", json!({ "arn": ROLE }));
     let inline =
@@ -156,7 +158,7 @@ async fn an_edit_from_before_the_upgrade_is_a_gap() {
         let args = ["--nodes=1", "--data", &data, "--seed-file", &app, "--seed-file", &list];
         std::fs::write(&app, &state).unwrap();
         std::fs::write(&list, keys).unwrap();
-        stop(Dev::start_binary(previous_binary.as_ref(), &args).await).await;
+        stop(Dev::start_binary(&old_binary, &args).await).await;
 
         std::fs::write(dir.path().join(file), &text).unwrap();
         for (flags, expected) in [&[][..], &[], &["--update-stacks"]].into_iter().zip(expected) {

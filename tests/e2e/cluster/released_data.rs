@@ -16,7 +16,7 @@ const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/data");
 
 /// No binary of 1.2.0 was kept.
 const RELEASES: &[&str] =
-    &["0.1.0", "1.0.0", "1.1.0", "1.3.0", "1.4.0", "1.5.0", "1.6.0", "1.7.0", "1.8.0", "1.9.0", "1.10.0"];
+    &["0.1.0", "1.0.0", "1.1.0", "1.3.0", "1.4.0", "1.5.0", "1.6.0", "1.7.0", "1.8.0", "1.9.0", "1.10.0", "2.0.0"];
 
 /// The recording whose first Region has three nodes, and the feature level of its release.
 const THREE_NODES: &str = "1.0.0-three-nodes";

@@ -31,7 +31,7 @@ pub(crate) enum Query {
     TransmitTime(BTreeSet<NodeId>),
     /// Asks a follower of this term's leader to start no election for this long. Zero ends an earlier abstention.
     Abstain(u64, Duration),
-    /// Queries a node for those of these nodes that respond to it. A node of 1.10.0 fails this, which counts as silence.
+    /// Queries a node for those of these nodes that respond to it.
     Ping(BTreeSet<NodeId>),
 }
 
