@@ -365,10 +365,17 @@ impl KeyFileWriter {
     }
 }
 
-/// Decodes a file's bytes as text, and normalizes line endings, which some ways of copying a file change.
+/// Decodes a file's bytes as the text that Keyrum wrote. A password manager, a shell or an editor may have changed its
+/// line endings, and added or removed whitespace around its lines.
 pub(super) fn decode_text(bytes: &[u8]) -> Result<Zeroizing<String>, &'static str> {
-    let text = text::decode(bytes).map_err(|_| "the file is not a text file")?;
-    Ok(Zeroizing::new(text))
+    let copy = Zeroizing::new(text::decode(bytes).map_err(|_| "the file is not a text file")?);
+    // A reallocation would leave a copy of the secrets in memory.
+    let mut text = Zeroizing::new(String::with_capacity(copy.len() + 1));
+    for line in copy.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()) {
+        text.push_str(line);
+        text.push('\n');
+    }
+    Ok(text)
 }
 
 /// Returns the format number that follows `prefix` in the first line, or `None` if the line starts differently.

@@ -169,3 +169,24 @@ fn a_locked_backup_stays_locked() {
     let loaded = file.load_region_key(&fixture.region_key()).ok().unwrap();
     assert_eq!(*loaded.expose(), *key.expose());
 }
+
+/// Catches a backup or key file that counts as corrupt after a password manager, a shell or an editor has copied it.
+#[test]
+fn a_copy_with_other_whitespace_opens() {
+    let fixture = Fixture::new(|_| None);
+    let copies: [fn(&str) -> String; 5] = [
+        |text| text.trim_end().to_owned(),
+        |text| format!("\n{text}\n \n"),
+        |text| text.replace('\n', "\r"),
+        |text| text.replace('\n', " \t\r\n"),
+        |text| text.replace('\n', "\r\r\n  "),
+    ];
+    let originals = [fixture.backup.clone(), fixture.dir.file()].map(|file| (fs::read_to_string(&file).unwrap(), file));
+    for copy in copies {
+        for (text, file) in &originals {
+            fs::write(file, copy(text)).unwrap();
+        }
+        let backup = Backup::open(&fixture.backup, &Unlock::default()).ok().unwrap();
+        assert_eq!(backup.fingerprint(), open(&fixture.dir).1.fingerprint());
+    }
+}
