@@ -39,8 +39,8 @@ async fn a_region_starts_once_and_stays() {
     assert_eq!(listed["Keys"].as_array().unwrap().len(), 6);
 }
 
-/// Catches a ReplicateKey request or a seed file that cannot start a new Region, and a `--default-region` that prevents
-/// other Regions from starting.
+/// Catches a ReplicateKey request or a seed file that cannot start a new Region, a rejected request that starts one, and
+/// a `--default-region` that prevents other Regions from starting.
 #[tokio::test]
 async fn replicas_and_seeds_start_regions() {
     let dir = tempfile::tempdir().unwrap();
@@ -57,6 +57,12 @@ async fn replicas_and_seeds_start_regions() {
     call_ok(&dev, "eu-north-1", "DescribeKey", replica).await;
     for invalid_region in ["cn-north-1", "us-moon-1"] {
         assert_eq!(call(&dev, "ap-south-1", "ReplicateKey", replicate(invalid_region)).await.status, 400);
+    }
+    for (member, value, code) in [("KeyId", id, "NotFound"), ("Policy", "{}", "MalformedPolicyDocument")] {
+        let mut refused = replicate("ca-central-1");
+        refused[member] = value.into();
+        let response = call(&dev, "ap-south-1", "ReplicateKey", refused).await;
+        assert!(response.text().contains(code), "{}", response.text());
     }
     assert_eq!(running_regions(&dev).await, ["ap-south-1", "eu-north-1", "eu-west-1", "sa-east-1", DEFAULT_REGION]);
 }

@@ -12,11 +12,12 @@ use keyrum_server::decision::{CallFacts, DECISION_HEADER, Detail, FailureContext
 use keyrum_server::explain::DeniedCall;
 use keyrum_server::explain::rerun::SavedCaller;
 use keyrum_server::metrics::RequestTimer;
+use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::protocol::validate;
 use keyrum_server::{AcceptedCredentials, ApiAction, ApiError, ApiRequest, FeedRecorder};
-use keyrum_service::CallTrace;
+use keyrum_service::{CallTrace, RequestContext};
 use keyrum_types::{Operation, Region};
 use tokio::time::Instant;
 
@@ -192,15 +193,6 @@ impl LocalNodes {
         let validated_input = || validate::check_request(operation, call.request, custom_tags);
         let mut input = validated_input();
 
-        // The replica's Region may not be running yet, so let the gate start it too.
-        if let (Operation::ReplicateKey, Ok(fields)) = (operation.id, &input)
-            && let Some(Value::Text(name)) = fields.get("ReplicaRegion")
-            && name.parse().is_ok_and(|to: Region| to.partition() == chosen.region.partition())
-            && let Err(error) = self.wait_for_region(Some(name)).await
-        {
-            input = Err(error);
-        }
-
         // Execute the operation, by the deadline that remains after a failover or else by the client's deadline.
         let client_deadline = client_time_left.map(|left| Instant::now() + left);
         let deadline = attempt.shortened_deadline().or(client_deadline);
@@ -220,6 +212,9 @@ impl LocalNodes {
                     // The caller may have lost its `tag:` permission since the tagging API checked it.
                     let permitted = match call.request.origin.and_then(|origin| origin.action) {
                         Some(ApiAction::Tagging(origin)) => chosen.node.permit_tagging(context, origin).await,
+                        _ if operation.id == Operation::ReplicateKey => {
+                            Box::pin(self.start_replica_region(chosen, operation, context, validated_input()?)).await
+                        }
                         _ => Ok(()),
                     };
                     let mut result = match permitted {
@@ -251,6 +246,33 @@ impl LocalNodes {
         let length = result.as_ref().map_or(0, Vec::len);
         chosen.cross_link_to_client(request, length, !operation.id.is_read_only()).await?;
         result
+    }
+
+    /// Lets the gate start the Region to which a request replicates a key. Returns the request's error instead, if the
+    /// request would be rejected anyway.
+    async fn start_replica_region(
+        &self,
+        chosen: &ChosenNode,
+        operation: &'static OperationModel,
+        context: &RequestContext,
+        fields: Fields<'_>,
+    ) -> Result<(), ApiError> {
+        let Some(Value::Text(name)) = fields.get("ReplicaRegion") else { return Ok(()) };
+        if !name.parse().is_ok_and(|to: Region| to.partition() == chosen.region.partition()) {
+            return Ok(());
+        }
+        let Some(start) = self.gate.clone().and_then(|gate| gate.prepare(Some(&name))) else { return Ok(()) };
+
+        // The gate starts no Region that AWS lacks, and the error about such a name precedes the others.
+        if Region::from_aws_name(&name).is_some() {
+            let dry_run = RequestContext { dry_run: true, ..context.clone() };
+            if let Err(error) = chosen.node.call(operation, &dry_run, fields).await
+                && error.code != "DryRunOperationException"
+            {
+                return Err(error);
+            }
+        }
+        start.await.map_err(ApiError::dependency_timeout)
     }
 }
 
