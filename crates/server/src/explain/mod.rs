@@ -139,6 +139,10 @@ pub(crate) async fn explain_question(service: &Service, question: Question) -> R
         return Err((503, error.message.to_string()));
     }
 
+    // The dry run may have assumed an AWS managed key, whose policy the explanation quotes.
+    let key_id = request.get("DestinationKeyId").or(request.get("KeyId")).and_then(Value::as_str);
+    let state = key_id.and_then(|id| service.state_with_managed_key(&state, caller.account, id)).unwrap_or(state);
+
     let mut explanation = report::explanation(&state, action, &caller, &dry_run_result);
     explanation.request = Some(request);
     explanation.not_evaluated = not_evaluated::list(service, &question, &caller, &explanation).await;

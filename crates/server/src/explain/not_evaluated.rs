@@ -33,11 +33,6 @@ pub(super) async fn list(
         ));
     }
 
-    if explanation.decisions.iter().any(|decision| decision.action == "kms:CreateManagedKey") {
-        notes.push(
-            "The permission on the AWS managed key, which does not exist until DescribeKey creates it.".to_owned(),
-        );
-    }
     notes.extend(unknown_caller_details(question, caller, explanation));
     if service.faults().is_lagging() || service.group().delayed_state().is_some() {
         notes.push(format!(

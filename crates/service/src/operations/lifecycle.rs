@@ -245,8 +245,7 @@ impl Operations {
         match managed_key::service_alias(self.region(), ctx.caller.account, &input.key_id) {
             None => described,
             Some(alias) => {
-                drop(state);
-                let state = self.create_managed_key(ctx, alias).await?;
+                let state = self.create_managed_key(ctx, state, alias).await?;
                 describe_key(&state, &ctx.caller, &input.key_id)
             }
         }

@@ -12,13 +12,16 @@
 
 use std::sync::Arc;
 
-use keyrum_authz::{VIA_SERVICE, managed_key_policy};
-use keyrum_state::{Alias, Caller, CallerDetails, Command, KeyRef, Refusal, State, command};
+use keyrum_authz::{VIA_SERVICE, collect_evidence, managed_key_policy};
+use keyrum_state::{Alias, Caller, CallerDetails, Command, KeyRef, Refusal, State, apply_command, command};
 use keyrum_types::{AccountId, AliasName, KeyId, ManagedService, Region, via_service};
 
 use crate::operations::lifecycle::KEY_ID_ATTEMPTS_MAX;
 use crate::request::resolve;
 use crate::{Operations, RequestContext, ServiceError};
+
+/// The ID of the key that a dry run assumes. Users give seeded keys IDs of zeros, so it is none of those.
+const ASSUMED_KEY_ID: [u8; 16] = [0xaa; 16];
 
 impl Operations {
     /// Returns a view of the state for a request that encrypts under `key_id`. If that is the alias of an AWS managed
@@ -30,27 +33,30 @@ impl Operations {
         key_id: &str,
     ) -> Result<Arc<State>, ServiceError> {
         let state = self.log().read_with_grant_tokens(ctx, grant_tokens).await?;
-
-        // A what-if question would stop at the creation, and report the request as allowed without reading the policy.
-        if !key_id.contains("alias/aws/") || ctx.dry_run {
+        if !key_id.contains("alias/aws/") {
             return Ok(state);
         }
         let account = ctx.caller.account;
         match service_alias(self.region(), account, key_id).filter(|alias| state.alias(account, alias).is_none()) {
             // Boxed, so that this rare path does not enlarge the future of every Encrypt.
-            Some(alias) => Box::pin(self.create_managed_key(ctx, alias)).await,
+            Some(alias) => Box::pin(self.create_managed_key(ctx, state, alias)).await,
             None => Ok(state),
         }
     }
 
-    /// Creates the AWS managed key for an alias unless it exists, and returns a state that contains the key.
+    /// Creates the AWS managed key for an alias that `state` lacks, and returns a state that contains the key. A dry run
+    /// creates it only in a copy, against which the caller is then authorized.
     pub(crate) async fn create_managed_key(
         &self,
         ctx: &RequestContext,
+        state: Arc<State>,
         alias: &AliasName,
     ) -> Result<Arc<State>, ServiceError> {
         let account = ctx.caller.account;
-        let service = ManagedService::from_alias(alias).ok_or(ServiceError::Internal)?;
+        if ctx.dry_run {
+            return self.assume_managed_key(&state, account, alias);
+        }
+        drop(state);
 
         // AWS creates the key, so the caller needs no permission for that. The command does, and the root user has it.
         let creator = if ctx.caller.is_root() { ctx.caller.clone() } else { Caller::root(self.region(), account) };
@@ -60,14 +66,7 @@ impl Operations {
         loop {
             let mut random = [0; 16];
             self.world.entropy.fill(&mut random);
-            let key = KeyId::single_region(random);
-            let command = Command::CreateManagedKey(command::CreateManagedKey {
-                alias: alias.clone(),
-                key,
-                description: service.description(),
-                policy: managed_key_policy(self.region(), account, alias, service),
-                material: self.secrets().new_symmetric_material(KeyRef { account, id: key }),
-            });
+            let command = self.managed_key_command(KeyRef { account, id: KeyId::single_region(random) }, alias)?;
 
             attempts += 1;
             match self.log().propose(ctx, command).await {
@@ -77,6 +76,39 @@ impl Operations {
                 Ok(_) => return self.log().read_latest(ctx).await,
             }
         }
+    }
+
+    /// Returns the state in which a dry run on `key_id` is authorized, if that is the alias of an AWS managed key which
+    /// does not exist yet.
+    pub fn state_with_managed_key(&self, state: &State, account: AccountId, key_id: &str) -> Option<Arc<State>> {
+        let alias = service_alias(self.region(), account, key_id)?;
+        self.assume_managed_key(state, account, alias).ok()
+    }
+
+    /// Returns a copy of a state that has the AWS managed key for an alias.
+    fn assume_managed_key(
+        &self,
+        state: &State,
+        account: AccountId,
+        alias: &AliasName,
+    ) -> Result<Arc<State>, ServiceError> {
+        let command = self.managed_key_command(KeyRef { account, id: KeyId::single_region(ASSUMED_KEY_ID) }, alias)?;
+        let root = Caller::root(self.region(), account);
+        let mut state = state.clone();
+        // The root user's permission is no evidence about the caller.
+        collect_evidence(&mut Vec::new(), || apply_command(&mut state, Some(&root), self.world.clock.now(), &command))?;
+        Ok(Arc::new(state))
+    }
+
+    fn managed_key_command(&self, key: KeyRef, alias: &AliasName) -> Result<Command, ServiceError> {
+        let service = ManagedService::from_alias(alias).ok_or(ServiceError::Internal)?;
+        Ok(Command::CreateManagedKey(command::CreateManagedKey {
+            alias: alias.clone(),
+            key: key.id,
+            description: service.description(),
+            policy: managed_key_policy(self.region(), key.account, alias, service),
+            material: self.secrets().new_symmetric_material(key),
+        }))
     }
 }
 
