@@ -97,7 +97,7 @@ impl Cluster {
     ) -> Result<Self, Failure> {
         let topology = dir.join("topology.toml");
         std::fs::create_dir_all(dir)?;
-        let mut text = "port = 0\ncredentials = \"any\"\ntest_clock = true\n".to_owned();
+        let mut text = "port = 0\ncredentials = \"any\"\ntest_clock = true\nrequire_waits = false\n".to_owned();
         text.push_str(extra_config);
         for region in regions {
             text.push_str(&format!("\n[[region]]\nname = \"{region}\"\nnodes = [{nodes}]\n"));

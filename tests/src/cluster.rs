@@ -24,6 +24,9 @@ pub struct ClusterSpec {
     pub credentials: &'static str,
     /// Whether the topology sets `test_clock`, which allows advancing the clock and injecting faults.
     pub test_clock: bool,
+    /// The topology's `require_waits`, or `None` for its default. Most tests examine the protocol between Regions, and not
+    /// an application that must wait for it.
+    pub require_waits: Option<bool>,
     /// Whether each node has its own loopback address, `127.0.<Region number>.<node ID>`. Only Linux supports this.
     pub distinct_addresses: bool,
     /// Additional TOML for the top level of the topology file.
@@ -42,6 +45,7 @@ impl ClusterSpec {
             snapshot_entries: 10_000,
             credentials: "any",
             test_clock: true,
+            require_waits: Some(false),
             distinct_addresses: false,
             extra_config: String::new(),
             envs: Vec::new(),
@@ -54,6 +58,7 @@ impl ClusterSpec {
             "port = 0\ncredentials = {:?}\ntest_clock = {}\nsnapshot_entries = {}\n{}\n",
             self.credentials, self.test_clock, self.snapshot_entries, self.extra_config
         );
+        text.extend(self.require_waits.map(|is_on| format!("require_waits = {is_on}\n")));
         for (number, (name, nodes)) in (1..).zip(&self.regions) {
             let node = |id| {
                 if self.distinct_addresses {

@@ -37,7 +37,7 @@ pub use membership::voters::Voters;
 pub use membership::{MembershipError, MembershipId};
 pub use multi_region::denied_moves::{DescribeDenial, MoveId};
 pub use multi_region::wire_types::{
-    Delivery, DeliveryProgress, IdentityProgress, KeyLookup, Receipt, Receiver, Undelivered,
+    Delivery, DeliveryProgress, IdentityProgress, KeyLookup, LastManagers, ManagerQuery, Receipt, Receiver, Undelivered,
 };
 pub use propose::{ProposalResult, ProposeError};
 pub use reads::decline::decline_if_behind;

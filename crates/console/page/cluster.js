@@ -101,7 +101,7 @@ function describeChannel(channel) {
   const pending = channel.waiting
     ? `${many(channel.waiting, 'message is', 'messages are')} pending${channel.oldest_ms ? `, the oldest for ${duration(channel.oldest_ms)}` : ''}`
     : `no pending messages, ${count(channel.delivered)} delivered`;
-  const cause = channel.broken ?? (channel.waiting ? channel.last_error : null);
+  const cause = channel.broken ? 'the Regions have diverged' : channel.waiting && channel.last_error;
   return `${pending}${cause ? ` (${cause})` : ''}`;
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use keyrum_runtime::Blocking;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Installs a handler for SIGXFSZ, so that a write beyond the file size limit (`ulimit -f`) fails like a write to a
@@ -41,6 +42,18 @@ impl Signals {
     /// Waits for the next signal.
     pub async fn next(&mut self) {
         self.next_signal().await;
+    }
+
+    /// Runs slow work that changes nothing, such as reading large files, on another thread. Returns `None` as soon as a
+    /// signal arrives.
+    pub async fn unless_interrupted<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        tokio::select! {
+            result = Blocking::Threads.run(work) => Some(result),
+            () = self.next() => None,
+        }
     }
 
     /// Waits for the next signal, and returns which one it was.

@@ -8,6 +8,7 @@
 
 mod cli;
 mod commands;
+mod comparison;
 mod exit_status;
 #[cfg(test)]
 mod file_encoding_tests;

@@ -141,6 +141,7 @@ pub(crate) fn apply(command: &mut CliCommand) -> Result<(), Failure> {
             let switches = apply_named(&args.project, &mut args.deployment)?;
             let option = &mut args.seed_options.load_organization;
             *option = option.or(switches.load_organization);
+            args.require_waits = args.require_waits.or(switches.require_waits);
             Ok(())
         }
         _ => Ok(()),
@@ -200,7 +201,11 @@ fn apply_to_explorer(args: &mut cli::LabExplore) -> Result<(), Failure> {
 }
 
 fn apply_to_scenario(named: &NamedProject, deployment: &mut Deployment) -> Result<(), Failure> {
-    if apply_named(named, deployment)?.load_organization == Some(false) {
+    let switches = apply_named(named, deployment)?;
+    if switches.require_waits == Some(true) {
+        output::print_stderr("keyrum: require_waits does not apply to a scenario; use hold_transient here");
+    }
+    if switches.load_organization == Some(false) {
         let problem = "a scenario always loads a state's organization; set KEYRUM_LOAD_ORGANIZATION=1 to accept that";
         return Err(DistinctFailure::Usage(problem.to_owned()).into());
     }
@@ -216,9 +221,6 @@ fn apply_named(named: &NamedProject, deployment: &mut Deployment) -> Result<Proj
     let project = Project::read(with_variables(choice, deployment.clone().into())?)?;
     project.announce();
 
-    if project.settings.switches.require_waits == Some(true) {
-        output::print_stderr("keyrum: require_waits applies only to `keyrum dev`; use hold_transient here");
-    }
     *deployment = project.settings.deployment;
     Ok(project.settings.switches)
 }

@@ -89,6 +89,10 @@ pub struct Topology {
     /// Marks the cluster as a test cluster, which allows `keyrum clock advance` and all faults.
     #[serde(default)]
     pub test_clock: bool,
+    /// Makes new replicas, moves of the primary Region and on-demand rotations take at least 2 seconds, or the time of
+    /// `hold_transient`, of which `"0s"` turns the waits off. Default: the value of `test_clock`.
+    #[serde(default)]
+    require_waits: Option<bool>,
     /// The read mode for requests without an `x-keyrum-consistency` header. It must not be weaker than `weakest_reads`.
     /// Default: `"linearizable"`, or `"eventual"` if `propagation_delay` is above zero.
     #[serde(default)]
@@ -115,15 +119,15 @@ pub struct Topology {
     /// Whether CreateKey tags can set a key's id and material. Only `keyrum dev` enables this.
     #[serde(skip)]
     pub custom_tags: bool,
-    /// Present if `keyrum dev` requires waits.
+    /// Present if the cluster requires waits.
     #[serde(skip)]
     pub required_waits: Option<keyrum_service::RequiredWaits>,
     /// Whether `keyrum dev` or `keyrum cluster up` runs the nodes.
     #[serde(skip)]
     pub is_supervised: bool,
-    /// Whether the node applies the identity file itself, as a standalone node of the first Region does.
+    /// True while a standalone node of the first Region has yet to try to apply the identity file.
     #[serde(skip)]
-    pub applies_identity_file: bool,
+    pub awaits_identity_file: tokio::sync::watch::Sender<bool>,
     /// Enables audit records in CloudTrail's format. Without this table, no records are written.
     #[serde(default)]
     pub audit: Option<AuditPlan>,
@@ -334,7 +338,16 @@ impl Topology {
     fn from_toml(text: &str) -> Result<Self, toml::de::Error> {
         let mut table = DeTable::parse(text)?;
         let emulation = Emulation::take_from(table.get_mut())?;
-        Ok(Self { emulation, ..Self::deserialize(toml::Deserializer::from(table))? })
+        let mut topology = Self { emulation, ..Self::deserialize(toml::Deserializer::from(table))? };
+        topology.set_required_waits(topology.require_waits);
+        Ok(topology)
+    }
+
+    /// Applies the setting `require_waits`. Call this after setting `test_clock` and the emulation.
+    pub fn set_required_waits(&mut self, setting: Option<bool>) {
+        let has_no_hold = self.emulation.hold_transient.is_some_and(|hold| hold.is_zero());
+        let is_required = setting.unwrap_or(self.test_clock) && !has_no_hold;
+        self.required_waits = is_required.then(keyrum_service::RequiredWaits::default);
     }
 
     /// Returns whether every account is enforced. Only a test cluster's setting can override `ENFORCE_IAM=1`.
@@ -380,7 +393,8 @@ impl Topology {
             custom_tags: false,
             required_waits: None,
             is_supervised: true,
-            applies_identity_file: false,
+            awaits_identity_file: tokio::sync::watch::Sender::new(false),
+            require_waits: None,
             audit: None,
             history: HistoryLimit::default(),
             snapshot_entries: DEFAULT_SNAPSHOT_ENTRIES,

@@ -15,7 +15,7 @@ use keyrum_node::topology::line_of;
 use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
 use keyrum_server::admin::identities::{ApplySummary, IdentityAction, IdentityChange, IdentityList};
 use keyrum_server::{IdentitiesForm, IdentityFileError};
-use keyrum_service::{IdentityFileLocation, check_identities};
+use keyrum_service::{IdentityFileLocation, LockoutCheck, check_identities};
 use keyrum_state::Organization;
 use keyrum_terminal::output;
 use keyrum_terminal::progress::Progress;
@@ -61,6 +61,8 @@ pub struct IdentitiesFile {
     /// The total number of identities.
     count: usize,
     has_organization: bool,
+    /// Whether the file has only comments and whitespace, as after a failed command that was to write it.
+    is_blank: bool,
 }
 
 /// Why identities could not be read, listed or applied.
@@ -166,7 +168,7 @@ impl IdentitiesFile {
         let has_organization = organization.is_some();
         let users_and_roles = plan.iter().map(|account| account.users.len() + account.roles.len());
         let count = plan.len() + users_and_roles.sum::<usize>() + usize::from(has_organization);
-        Ok(Self { file: file.to_owned(), count, has_organization, contents })
+        Ok(Self { file: file.to_owned(), count, has_organization, is_blank: text::is_blank(&text), contents })
     }
 
     /// Returns whether the file describes an organization.
@@ -202,17 +204,8 @@ impl IdentitiesFile {
     pub async fn apply(&self, home: &RegionClient) -> Result<IdentityChange, RegionError> {
         // A pipe's path does not show which file it has.
         let file = (self.file.is_file() && !self.file.starts_with("/dev/stdin")).then(|| self.location());
-        let request = |file| IdentityAction::Apply { identities: self.contents.clone(), replace: true, file };
-        home.write(|node| async move {
-            match self.send(node.clone(), &request(file)).await {
-                // This fallback is for the nodes of 1.10.0. Delete it in the release after 2.0.0.
-                Err(AdminError::Rejected { message, .. }) if message.contains("unknown field `file`") => {
-                    self.send(node, &request(None)).await
-                }
-                applied => applied,
-            }
-        })
-        .await
+        let request = IdentityAction::Apply { identities: self.contents.clone(), replace: true, file };
+        home.write(|node| self.send(node, &request)).await
     }
 
     /// Returns where the file is. No link is followed, because a deployment may change its target.
@@ -256,6 +249,7 @@ impl IdentitiesFile {
         first: &RegionClient,
         node: Option<&str>,
         applies_edits: bool,
+        lockout_check: LockoutCheck,
     ) -> Result<Declared, IdentitiesError> {
         let failed =
             |error: RegionError| IdentitiesError::ApplyFailed { file: self.file.clone(), cause: error.to_string() };
@@ -274,9 +268,20 @@ impl IdentitiesFile {
             identities: self.contents.clone(),
             file: self.location(),
             node: node.map(str::to_owned),
-            applies_edits,
+            applies_edits: applies_edits && !self.is_blank,
+            lockout_check,
         };
         let change = first.write(|node| self.send(node, &request)).await.map_err(failed)?;
+        // The notes list what the cluster has from an earlier file.
+        if self.is_blank && change.applied.as_ref().is_some_and(|it| !it.notes.is_empty()) {
+            let summary = format!(
+                "keyrum: warning: the identities file {} {}\n",
+                self.file.display(),
+                text::defines_nothing("`account = []`")
+            );
+            return Ok(Declared { summary, is_skipped: true, leaves_differences: true });
+        }
+
         let leaves_differences = (change.applied.as_ref())
             .is_some_and(|it| !(it.differing.is_empty() && it.deleted.is_empty() && it.notes.is_empty()));
         let is_skipped = change.applied.as_ref().is_some_and(|it| it.is_postponed);

@@ -16,8 +16,9 @@ use keyrum_node::deployment::{DEPLOYMENT, Deployment};
 use keyrum_node::switch::Switch;
 use keyrum_operator::identities::IdentitiesFile;
 use keyrum_runtime::{BoxFuture, lock};
-use keyrum_service::Service;
 use keyrum_service::baseline::UpdateScope;
+use keyrum_service::successors::is_successor_id;
+use keyrum_service::{LockoutCheck, Service};
 use keyrum_terminal::output;
 use keyrum_types::Region;
 
@@ -32,7 +33,8 @@ pub struct SeedOptions {
     pub ignore_invalid_seed: bool,
     /// Make existing keys, aliases and identities match the seed files, which also undoes changes made through the API.
     /// By default, a start applies only what has changed in the seed files and the identities file. With =false, it only
-    /// creates what is new. A key that was removed from its file is disabled, and never deleted
+    /// creates what is new. A key that was removed from its file is disabled, and never deleted. The flag also deletes a
+    /// removed user or role that is the last one who can manage a key
     #[arg(long, switch(), help_heading = DEPLOYMENT)]
     pub update_stacks: Option<bool>,
     /// Load the organization of the Terraform states in --seed-file, and enforce its service control policies and
@@ -183,10 +185,24 @@ impl InitialContents {
         Err(format!("the seed files have a key in {missing}, but the cluster has only {available}; {remedy}").into())
     }
 
+    /// Fails if a key could not be managed without what the stacks have lost. Returns the check for the identity file.
+    async fn check_removals(&self, services: &[Service]) -> Result<LockoutCheck, Failure> {
+        Ok(match (&self.seeds, self.options.scope()) {
+            (_, UpdateScope::Everything) => LockoutCheck::Off,
+            (Some(seeds), UpdateScope::Edits) => {
+                let is_declared = |arn: &str| self.identities.as_ref().is_some_and(|file| file.declares_name_of(arn));
+                LockoutCheck::With(
+                    install::check_removals(&seeds.description, &by_region(services), is_declared).await?,
+                )
+            }
+            _ => LockoutCheck::default(),
+        })
+    }
+
     /// Creates the contents of the seed files through one node of each Region, and prints the summary. Returns whether
     /// differences are left.
     async fn install_seeds(&self, seeds: &SeedFile, services: &[Service]) -> Result<bool, Failure> {
-        let nodes = BTreeMap::from_iter(services.iter().map(|node| (node.region().clone(), node)));
+        let nodes = by_region(services);
         self.check(&Vec::from_iter(nodes.keys().cloned()))?;
 
         let options = install::Options {
@@ -235,10 +251,11 @@ impl Provision for InitialContents {
     fn install<'a>(&'a self, home: &'a RegionClient, services: &'a [Service]) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             lock(&self.unapplied).clear();
+            let applies_edits = self.options.scope() != UpdateScope::Nothing;
+            let lockout_check = self.check_removals(services).await?;
             let mut differs = false;
             if let Some(identities) = &self.identities {
-                let applies_edits = self.options.scope() != UpdateScope::Nothing;
-                let declared = identities.declare(home, None, applies_edits).await?;
+                let declared = identities.declare(home, None, applies_edits, lockout_check.clone()).await?;
                 self.print(&declared.summary);
                 differs = declared.leaves_differences;
                 if declared.is_skipped {
@@ -247,7 +264,15 @@ impl Provision for InitialContents {
                 }
             }
             if let Some(seeds) = &self.seeds {
+                let successors = successor_count(services);
                 differs |= self.install_seeds(seeds, services).await?;
+
+                // A trust policy of the identity file may name a role that a stack has just created again.
+                if let Some(identities) = &self.identities
+                    && successor_count(services) > successors
+                {
+                    identities.declare(home, None, applies_edits, lockout_check).await?;
+                }
             }
 
             // Any other start applies the edits, so its differences are changes through the API, which the check judges.
@@ -260,6 +285,20 @@ impl Provision for InitialContents {
             Ok(())
         })
     }
+}
+
+/// Returns one node of each Region.
+fn by_region(services: &[Service]) -> install::RegionServices<'_> {
+    BTreeMap::from_iter(services.iter().map(|node| (node.region().clone(), node)))
+}
+
+/// Returns how many roles and users the files have created again, on the node that is furthest ahead.
+fn successor_count(services: &[Service]) -> usize {
+    let count_on = |node: &Service| {
+        let state = node.group().state();
+        state.identities().filter(|record| record.identity.unique_id().is_some_and(is_successor_id)).count()
+    };
+    services.iter().map(count_on).max().unwrap_or(0)
 }
 
 /// Prints an error as a warning if `is_ignored`, and otherwise returns it.

@@ -27,9 +27,10 @@ use keyrum_state::Organization;
 use self::creation::Creation;
 pub(crate) use self::creation::group_by_region;
 use self::difference::Notice;
-use self::edits::ReplacedIds;
 use self::identity_update::ChangedIds;
+pub(crate) use self::lockout::check_removals;
 use self::plan::Plan;
+use self::rebinding::Replacements;
 use self::record::Record;
 pub(crate) use self::regions::RegionServices;
 use self::regions::Regions;
@@ -49,11 +50,13 @@ mod guessed_names;
 mod identity_update;
 mod key_update;
 mod leftovers;
+mod lockout;
 mod organization;
 mod ownership;
 mod plan;
 mod policy_arns;
 mod provenance;
+mod rebinding;
 mod record;
 mod regions;
 mod stored_notes;
@@ -110,7 +113,7 @@ pub(crate) async fn run(
     let creation = Creation { keys: &description.keys, all_files: &all_files, nodes, wait: options.wait || has_stacks };
     let mut keys_created = 0;
     let mut identities_created = 0;
-    let mut replaced_ids = ReplacedIds::default();
+    let mut replacements = Replacements::new();
     for is_first_pass in [true, false] {
         // A conflict creates nothing, and a plan changes nothing, so neither leaves the files partly loaded.
         let created = creation.run().await;
@@ -120,7 +123,7 @@ pub(crate) async fn run(
         keys_created += created?;
         regions.refresh().await.map_err(failed)?;
 
-        let plan = Plan::new(description, &regions, &mut record.entries, &mut baseline, &mut replaced_ids, &mut notice);
+        let plan = Plan::new(description, &regions, &mut record.entries, &mut baseline, &mut replacements, &mut notice);
         if is_first_pass && plan.is_err() && !record.adds_keys {
             record.withdraw(&regions).await;
         }

@@ -9,7 +9,7 @@ use std::path::Path;
 use keyrum_control::date_time::parse_date_time;
 use keyrum_service::{CUSTOM_MATERIAL_TAG, KeySeed, RegionalSettings, RotationSeed};
 use keyrum_state::KeyRef;
-use keyrum_types::{AliasName, KeyId, KeySpec, KeyUsage, Origin, Region, RotationDays};
+use keyrum_types::{AliasName, KeyId, KeySpec, KeyUsage, Origin, Region, RotationDays, text};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
@@ -25,7 +25,7 @@ mod material;
 mod raw;
 
 /// The top-level fields of a seed file, which identify its format.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct TopLevelFields {
     keys: Option<IgnoredAny>,
     #[serde(rename = "Keys", default, deserialize_with = "is_present")]
@@ -47,7 +47,17 @@ fn is_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Err
 
 /// Returns whether a text is a seed file in the format of local-kms.
 pub(crate) fn is_local_kms(text: &str) -> bool {
-    parse_yaml::<TopLevelFields>(text).is_ok_and(|fields| fields.is_local_kms())
+    may_be_local_kms(text) && parse_yaml::<TopLevelFields>(text).is_ok_and(|fields| fields.is_local_kms())
+}
+
+/// Returns whether a text has a field name of local-kms anywhere. Parsing a large file to find out takes seconds.
+fn may_be_local_kms(text: &str) -> bool {
+    text.contains("Keys") || text.contains("Aliases")
+}
+
+/// Returns whether `keys` has a value, even `[]`. A file that was cut off after that name has none.
+pub(crate) fn has_list(text: &str) -> bool {
+    parse_yaml::<TopLevelFields>(text).is_ok_and(|fields| fields.keys.is_some())
 }
 
 /// Parses a seed file in either format, and validates its keys. Appends warnings to `skipped`.
@@ -57,13 +67,11 @@ pub(crate) fn parse(
     defaults: &SeedDefaults<'_>,
     skipped: &mut Vec<LineError>,
 ) -> Result<Vec<DescribedKey>, LineError> {
-    let is_blank = |line: &str| matches!(line.trim().split('#').next(), Some("" | "---"));
-    if text.lines().all(is_blank) {
-        skipped.push(LineError(1, "the file is empty, so no keys are seeded".to_owned()));
+    if text::is_blank(text) {
         return Ok(Vec::new());
     }
 
-    let fields: TopLevelFields = parse_yaml(text)?;
+    let fields = if may_be_local_kms(text) { parse_yaml(text)? } else { TopLevelFields::default() };
     let entries = match (fields.keys.is_some(), fields.is_local_kms()) {
         (_, false) => keyrum_format::entries(text)?,
         (false, true) => local_kms_format::entries(text, skipped)?,

@@ -2,8 +2,8 @@
 //!
 //! Once the files define a role in an account, AssumeRole there rejects a name that they do not know, which is probably
 //! misspelled. A role that any part of any file names, such as an administrator in a key policy or the role of a Lambda
-//! function, exists somewhere else, and so can still be assumed. The search therefore covers the files' whole text, and
-//! the loaded values, in which references are resolved.
+//! function, exists somewhere else, and so can still be assumed, even if its name resembles that of another role. The
+//! search therefore covers the files' whole text, and the loaded values, in which references are resolved.
 
 use std::collections::BTreeSet;
 
@@ -68,27 +68,27 @@ impl MentionedRoles {
         self.scan(&serde_json::to_string(value).unwrap_or_default());
     }
 
-    /// Returns the stack record's entries for each account in which `description` defines a role.
+    /// Returns the stack record's entries for each account in which `description` defines or mentions a role.
     pub(crate) fn into_entries(mut self, description: &Description) -> Vec<StackResource> {
+        self.scan_values(description);
         let mut defined = BTreeSet::new();
         for (_, identity) in &description.identities {
             if let Identity::Role(role) = identity {
                 defined.insert((role.account, role.name.as_str()));
             }
         }
-        if defined.is_empty() {
-            return Vec::new();
-        }
-        self.scan_values(description);
 
-        let mut accounts = BTreeSet::from_iter(defined.iter().map(|(account, _)| *account));
-        accounts.retain(|account| !description.catalog.unknown.may_have_roles_in(*account));
+        let defining = BTreeSet::from_iter(defined.iter().map(|(account, _)| *account));
+        let mut accounts = defining.clone();
+        accounts.extend(self.0.iter().filter_map(|(account, _)| *account));
+        accounts.extend(description.catalog.stacks.iter().map(|stack| stack.root_stack.2));
 
         let entries_of = |account: AccountId| {
             let of_account = self.0.iter().filter(|(named, _)| named.is_none_or(|named| named == account));
             let names = of_account.map(|(_, name)| name.as_str());
             let undefined = names.filter(|name| !name.is_empty() && !defined.contains(&(account, name)));
-            StackResource::role_entries(account, BTreeSet::from_iter(undefined))
+            let defines_roles = defining.contains(&account) && !description.catalog.unknown.may_have_roles_in(account);
+            StackResource::role_entries(account, defines_roles, BTreeSet::from_iter(undefined))
         };
         accounts.into_iter().flat_map(entries_of).collect()
     }

@@ -4,7 +4,7 @@
 //! `orders@eu-west-1=template.yaml`. A list of keys is parsed on its own. All templates are translated together, and so
 //! are all states, plans and exports, because they refer to each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
@@ -13,6 +13,7 @@ use std::path::Path;
 use keyrum_control::failover::{GapCause, GapKind};
 use keyrum_node::deployment::SeedSource;
 use keyrum_service::check_seeds;
+use keyrum_state::KEYS_PER_ACCOUNT_MAX;
 use keyrum_types::text::{self, TextDecodeError};
 
 use crate::defaults::SeedDefaults;
@@ -149,16 +150,9 @@ pub(crate) fn read(
             templates.push(TemplateSource { source, text: Some(text) });
         } else {
             outside_templates.scan(&text);
-            add_key_list(&mut description, source, &text, defaults).map_err(|error| {
+            add_key_list(&mut description, source, &text, defaults, sources.len()).map_err(|error| {
                 if unknown_format::resembles_seed_file(&text) { error } else { unknown_format::error(&source.path) }
             })?;
-            // The only file of a cluster that has never had stacks is just an empty list of keys.
-            if text.trim().is_empty()
-                && (sources.len() > 1 || defaults.policy.data.as_deref().is_some_and(StackFiles::exist_in))
-            {
-                let reason = "The file is empty; check that the command that writes it has succeeded";
-                note_unused_file(&mut description, &source.path, reason, defaults);
-            }
         }
     }
 
@@ -215,10 +209,15 @@ fn add_key_list(
     source: &SeedSource,
     text: &str,
     defaults: &SeedDefaults<'_>,
+    file_count: usize,
 ) -> Result<(), SeedFileError> {
     let file = source.path.as_path();
-    if let Some(stack) = &source.stack {
-        let problem = if text.trim().is_empty() {
+    let has_had_stacks = defaults.policy.data.as_deref().is_some_and(StackFiles::exist_in);
+    let is_blank = text::is_blank(text);
+    if let Some(stack) = &source.stack
+        && !(is_blank && has_had_stacks)
+    {
+        let problem = if is_blank {
             format!("the file is empty, but must have the template of the stack {stack}")
         } else {
             format!("the file is not a CloudFormation template; remove the stack name {stack} from --seed-file")
@@ -230,11 +229,25 @@ fn add_key_list(
     let mut skipped = Vec::new();
     let keys = key_list::parse(file, text, &SeedDefaults { region, ..*defaults }, &mut skipped)
         .map_err(|LineError(line, problem)| invalid_text(&Position::new(file, line), problem))?;
+    let defines_nothing = keys.is_empty() && !key_list::has_list(text);
+    if defines_nothing {
+        // A blank file may have been a template or a state. It is an empty list only if it is alone in a cluster that has
+        // never had stacks.
+        let may_be_stack = is_blank && (file_count > 1 || has_had_stacks);
+        let form =
+            if may_be_stack { "`Resources: {}` for a stack or `keys: []` for a list of keys" } else { "`keys: []`" };
+        skipped.push(LineError(1, format!("it {}", text::defines_nothing(form))));
+        if may_be_stack {
+            let reason = "The file is empty; check that the command that writes it has succeeded";
+            note_unused_file(description, file, reason, defaults);
+        }
+    }
+
     let path = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
     let path = path.to_string_lossy().replace('\n', " ");
     description.key_lists.push(KeyList {
         name: format!("{}{path} for {} in {region}", KeyList::PREFIX, defaults.account),
-        is_traceable: is_recordable(file) && !text.trim().is_empty(),
+        is_traceable: is_recordable(file) && !defines_nothing,
         keys: keys.iter().map(|key| (key.seed.region.clone(), key.seed.key)).collect(),
     });
     description.add_key_list(keys);
@@ -268,6 +281,27 @@ fn check(description: &Description, defaults: &SeedDefaults<'_>) -> Result<(), S
     }
 }
 
+/// Returns the first key that exceeds the quota of its account in a Region, with the problem. The dry run would find it
+/// too, but only after it has created all the others.
+fn first_beyond_quota(keys: &[DescribedKey]) -> Option<(&DescribedKey, String)> {
+    let mut counts = BTreeMap::<_, u32>::new();
+    for key in keys {
+        let account = key.seed.key.account;
+        for region in key.seed.regions() {
+            let count = counts.entry((account, region)).or_default();
+            *count += 1;
+            if *count > KEYS_PER_ACCOUNT_MAX {
+                let problem = format!(
+                    "the account {account} has more than its limit of {KEYS_PER_ACCOUNT_MAX} keys in {region}; remove \
+                     some keys, or give them another account"
+                );
+                return Some((key, problem));
+            }
+        }
+    }
+    None
+}
+
 /// Returns the first key whose ID or alias an earlier key has in the same Region, with the problem.
 fn first_repeated(keys: &[DescribedKey]) -> Option<(&DescribedKey, String)> {
     let mut ids = BTreeSet::new();
@@ -298,8 +332,8 @@ fn first_repeated(keys: &[DescribedKey]) -> Option<(&DescribedKey, String)> {
 
 /// As a dry run, creates each Region's keys in an empty state. Returns the error with the lowest line number.
 pub(crate) fn first_rejected(keys: &[DescribedKey]) -> Option<(&DescribedKey, String)> {
-    if let Some(repeated) = first_repeated(keys) {
-        return Some(repeated);
+    if let Some(rejected) = first_beyond_quota(keys).or_else(|| first_repeated(keys)) {
+        return Some(rejected);
     }
 
     let all = keys.iter().flat_map(|key| key.seed.regions().map(move |region| (region, key)));

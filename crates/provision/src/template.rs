@@ -24,9 +24,10 @@
 //! IDs and generated names are hashes of the account, Region, stack name and logical ID. A second load therefore finds
 //! the resources of the first.
 
+use keyrum_control::failover::{GapCause, GapKind};
 use keyrum_node::deployment::SeedSource;
 use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, Identity, State, apply_command, command};
-use keyrum_types::{AccountId, Region, UnixMillis};
+use keyrum_types::{AccountId, Region, UnixMillis, text};
 
 pub(crate) use self::document::is_template;
 use self::document::position;
@@ -244,11 +245,23 @@ fn load_stacks(
     }
 
     // Settle the names of the template files, and then read each as a stack without a parent.
+    let generated_count = loader.stacks.len();
     files.assign(&mut claims);
     for (claim, text) in claims.into_iter().zip(texts) {
         let template = loader.reader.parse(claim.file, text)?;
         loader.add_stack(template, claim.target, None)?;
         loader.seed_file += 1;
+    }
+
+    // CDK omits the section of a stack without resources.
+    for (index, stack) in loader.stacks.iter().enumerate().skip(generated_count) {
+        if stack.defines_nothing {
+            let reason = "The template has no resources; check that the command that writes it has succeeded";
+            let skip = Skip::gap(GapKind::KeySettings, reason).caused_by(GapCause::EmptyFile);
+            let skip = skip.keeping([Kept::Stack(stack.target.clone())]);
+            let warning = format!("it {}", text::defines_nothing("`Resources: {}`"));
+            report.skip_with_warning(index, &stack.target.name, &stack.template.at, skip, warning);
+        }
     }
 
     // AWS reads a repaired form or a repeated name as Keyrum does. A misread character changes a name in both.

@@ -8,7 +8,9 @@ use crate::{hosts, packets};
 /// address.
 pub(crate) fn generate(scenario: &Scenario, on_hosts: bool, drops_packets: bool) -> String {
     let topology = &scenario.topology;
-    let mut text = "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n".to_owned();
+    let mut text =
+        "port = 0\ncredentials = \"any\"\ntest_clock = true\nrequire_waits = false\nreads = \"linearizable\"\n"
+            .to_owned();
     text += &topology.deployment().to_toml();
     let timing = topology.timing();
     for (key, value) in [("heartbeat", timing.heartbeat()), ("election_timeout", timing.election_timeout())] {

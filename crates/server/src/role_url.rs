@@ -58,7 +58,7 @@ pub fn caller(selection: &str, root: &Caller, node: &dyn CredentialSource) -> Re
             let error = unrecognized();
             let cause = format!(
                 "This endpoint URL selects the role {:.64} of the account {}, which does not exist, or whose trust policy \
-                 no longer allows the session. Create the role again.",
+                 no longer allows the session. Check its name, or create the role again.",
                 role.name.escape_debug().to_string(),
                 role.account
             );

@@ -111,7 +111,7 @@ pub use clock::Scheduler;
 pub use domain_key::DomainKeyRotation;
 pub use faults::FaultEffects;
 pub use faults::hold::{RequiredWaits, SuspendedWaits};
-pub use identities::IdentityManager;
+pub use identities::{IdentityManager, Lockout, LockoutCheck, last_managers, successors};
 pub use key_stores::KeyStoreClients;
 pub use log::LogClient;
 pub use multi_region::Replication;
@@ -143,8 +143,9 @@ pub struct Settings {
     pub is_added_region: bool,
     /// Whether the topology names an identity file, so that a new Region must wait for its identities.
     pub has_identity_file: bool,
-    /// Whether this node applies that file as soon as it can, so that requests should wait for the file's edits.
-    pub applies_identity_file: bool,
+    /// True until this node's first attempt to apply that file has ended, if it applies the file itself. It is not ready
+    /// meanwhile, because the file may revoke a caller. The node's restarts in one process share the value.
+    pub awaits_identity_file: tokio::sync::watch::Sender<bool>,
     /// The accounts in which no user or role falls back to the root user.
     pub enforcement: Enforcement,
     /// Whether a write fails if it depends on an earlier one that the propagation delay still hides.

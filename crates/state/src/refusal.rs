@@ -469,4 +469,20 @@ pub enum Refusal {
         /// The policy's size, as AWS KMS counts it.
         size: u32,
     },
+    /// A key policy adds a role that does not exist, and whose name is one letter away from an existing role's.
+    #[error("the policy names {arn}, which does not exist, but the role {role} does")]
+    MisspelledPolicyPrincipal {
+        /// The principal as written.
+        arn: String,
+        /// The name of the existing role.
+        role: String,
+    },
+    /// A grant names such a role.
+    #[error("the grant names {arn}, which does not exist, but the role {role} does")]
+    MisspelledGrantPrincipal {
+        /// The principal as written.
+        arn: String,
+        /// The name of the existing role.
+        role: String,
+    },
 }

@@ -80,14 +80,26 @@ pub fn normalize_line_ends(mut text: String) -> Result<String, TextDecodeError> 
         text = text.replace("\r\n", "\n").replace('\r', "\n");
     }
 
-    let is_blank = |line: &str| matches!(line.split('#').next().map(str::trim), Some("" | "---"));
     let hides_content = |line: &str| !line.split(UNUSUAL_LINE_ENDS).all(is_blank);
-    if text.lines().all(is_blank)
+    if is_blank(&text)
         && let Some(index) = text.lines().position(hides_content)
     {
         return Err(TextDecodeError { line: index + 1, problem: UNUSUAL_LINE_END });
     }
     Ok(text)
+}
+
+/// Returns whether TOML or YAML has nothing but comments and whitespace.
+pub fn is_blank(text: &str) -> bool {
+    text.lines().all(|line| matches!(line.split('#').next().map(str::trim), Some("" | "---")))
+}
+
+/// Returns what a start says about a file that defines nothing, after the file's name. Only the `explicit_form` removes
+/// everything, because a failed command can leave a file empty or cut off.
+pub fn defines_nothing(explicit_form: &str) -> String {
+    format!(
+        "defines nothing, so the cluster keeps what it defined earlier; to remove that, write {explicit_form} in it"
+    )
 }
 
 /// Returns whether a character outside ASCII has neither a glyph nor a width, such as a zero-width space.

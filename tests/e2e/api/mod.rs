@@ -9,6 +9,7 @@ mod accounts;
 mod background_load;
 mod clock;
 mod deployed;
+mod file_mistakes;
 mod key_stores;
 mod localstack_tags;
 mod operations;

@@ -7,9 +7,9 @@ use keyrum_tests::http::{RawRequest, RawResponse};
 use keyrum_tests::{Dev, combined_output, keyrum};
 use serde_json::{Value, json};
 
-use super::iam::credentials_in;
-use super::roles::send_signed;
-use super::{DEFAULT_REGION, small_cluster, write_file};
+use super::iam::{allow, create_user, credentials_in, iam};
+use super::roles::{call_as, send_signed, start_session};
+use super::{DEFAULT_REGION, call, call_ok, small_cluster, write_file};
 
 const SPELLINGS: [&str; 4] = ["app", "role/app", "000000000000:role/app", "arn:aws:iam::000000000000:role/team/app"];
 
@@ -181,4 +181,76 @@ fn a_script_acts_as_a_role_that_trusts_a_service() {
     });
     run(&(lines.concat() + "us-east-1 as=777788889999:role/app ListAliases"), 0, "acts as an undeclared role");
     run("us-east-1 as=twin ListKeys", 1, "ambiguous");
+}
+
+/// Catches a verdict that ignores the caller's policies, or the key's, until an AWS managed key has been created.
+#[tokio::test]
+async fn an_absent_managed_key_gets_the_real_verdict() {
+    let dev = small_cluster(&[]).await;
+    create_user(&dev, "eve").await;
+    let deny = allow("kms:*", "*").replace("Allow", "Deny");
+    iam(&dev, &format!("PutUserPolicy&UserName=eve&PolicyName=none&{deny}")).await;
+
+    for _ in ["absent", "created"] {
+        for (question, status, part) in [
+            ("eve DescribeKey alias/aws/s3", 1, "policy none of user eve"),
+            ("eve Encrypt alias/aws/s3 --via-service s3", 1, "policy none of user eve"),
+            ("000000000000 Encrypt alias/aws/s3", 1, "AWS managed key"),
+            ("000000000000 Encrypt alias/aws/s3 --via-service s3", 0, "key policy"),
+        ] {
+            expect(
+                &format!("policy explain {question} --region us-east-1 --check --endpoint {}", dev.ready.endpoint),
+                status,
+                part,
+            );
+        }
+        call_ok(&dev, DEFAULT_REGION, "DescribeKey", json!({ "KeyId": "alias/aws/s3" })).await;
+    }
+}
+
+/// Catches a misspelled role that gets the root user's permissions or a place in a key's policy or grants. Also catches
+/// a rejection of a numbered role, of one that a seed file mentions, or of a session that began before the similar role.
+#[tokio::test]
+async fn a_misspelled_role_is_rejected() {
+    let arn = |name: &str| format!("arn:aws:iam::000000000000:role/{name}");
+    let policy = |name: &str| {
+        let principals = json!({ "AWS": ["000000000000", arn(name)] });
+        json!({ "Statement": [{ "Effect": "Allow", "Principal": principals, "Action": "kms:*", "Resource": "*" }] })
+            .to_string()
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let seed = format!("keys: [{{id: mrk-00000000000000000000000000000001, policy: '{}'}}]", policy("borders"));
+    let dev = small_cluster(&["--seed-file", &write_file(&dir, "keys.yaml", &seed)]).await;
+    let (_, earlier) = start_session(&dev, "AssumeRole", &arn("order"), "").await;
+    let trust = r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"000000000000"},"Action":"sts:AssumeRole"}}"#;
+    for name in ["orders", "ordera"] {
+        iam(&dev, &format!("CreateRole&RoleName={name}&AssumeRolePolicyDocument={trust}")).await;
+    }
+    assert_eq!(call_as(&dev, &earlier, DEFAULT_REGION, "ListKeys", &json!({})).await.status, 200);
+
+    for region in [DEFAULT_REGION, "ap-south-1"] {
+        for (name, is_misspelled) in [("odrers", true), ("orders2", false), ("borders", false), ("deploy", false)] {
+            let key = call_ok(&dev, region, "CreateKey", json!({})).await["KeyMetadata"]["KeyId"].take();
+            let assume = RawRequest::sts(format!("Action=AssumeRole&RoleArn={}&RoleSessionName=ci", arn(name)));
+            for response in [
+                assume.send(&dev.ready.endpoint).await.unwrap(),
+                call(&dev, region, "CreateKey", json!({ "Policy": policy(name) })).await,
+                call(
+                    &dev,
+                    region,
+                    "CreateGrant",
+                    json!({ "KeyId": key, "GranteePrincipal": arn(name), "Operations": ["Encrypt"] }),
+                )
+                .await,
+            ] {
+                let is_rejected = response.status != 200;
+                assert_eq!(
+                    (is_rejected, response.text().contains("orders?")),
+                    (is_misspelled, is_misspelled),
+                    "{}",
+                    response.text()
+                );
+            }
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Tests the default of the required waits. The Python package's `test_waits.py` tests the waits themselves.
 
-use keyrum_tests::{Dev, wait};
+use keyrum_tests::{Cluster, ClusterSpec, Dev, sdk, wait};
 use serde_json::{Value, json};
 
 use super::{DEFAULT_REGION, call, call_ok, control};
@@ -35,4 +35,27 @@ async fn waits_are_required_unless_they_are_turned_off() {
         let listed = call_ok(&dev, DEFAULT_REGION, "ListKeyRotations", key).await;
         assert_eq!(listed["Rotations"].as_array().unwrap().len(), 1, "{flag}");
     }
+}
+
+/// Catches a forgotten wait that passes on the processes of `keyrum cluster up`, and one that `settle` does not end there.
+#[tokio::test]
+async fn a_test_topology_requires_waits() {
+    let regions = vec![(DEFAULT_REGION, 1), ("eu-west-1", 1)];
+    let extra_config = "hold_transient = '5m'".to_owned();
+    let cluster =
+        Cluster::up(&ClusterSpec { regions, require_waits: None, extra_config, ..ClusterSpec::one_region(1) }).await;
+    let kms = sdk::client(cluster.endpoint(), DEFAULT_REGION, "test");
+    let key = kms.create_key().multi_region(true).send().await.unwrap().key_metadata.unwrap().key_id;
+    kms.replicate_key().key_id(&key).replica_region("eu-west-1").send().await.unwrap();
+    cluster.run_keyrum("test", &["settle"]).await;
+
+    let rotations = async || kms.list_key_rotations().key_id(&key).send().await.unwrap().rotations().len();
+    let single = kms.create_key().send().await.unwrap().key_metadata.unwrap().key_id;
+    for key in [&key, &single] {
+        kms.rotate_key_on_demand().key_id(key).send().await.unwrap();
+    }
+    assert!(kms.list_key_rotations().key_id(&single).send().await.unwrap().rotations().is_empty());
+    assert_eq!(rotations().await, 0);
+    cluster.run_keyrum("test", &["settle"]).await;
+    assert_eq!(rotations().await, 1);
 }

@@ -13,7 +13,7 @@ fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
     assert!(status.unwrap().success());
 }
 
-/// Catches a Region that went back in time without being reported, a ReplicateKey that is acknowledged but never takes
+/// Catches a Region that went back in time without being reported by every status, a ReplicateKey that is acknowledged but never takes
 /// effect, and a log that grows with rejected messages. Also catches Regions that cannot resume after
 /// `cluster reconcile`, or that lose data which one of them still has.
 #[tokio::test(flavor = "multi_thread")]
@@ -49,14 +49,19 @@ async fn a_region_restored_from_an_older_copy_is_reported_and_reconciled() {
     copy_dir(&older_copy, &region_dir);
     cluster.start().await;
 
-    let mut printed = String::new();
-    wait::until_true("the status to report the older data", wait::LONG, async || {
-        let status = cluster.command(&["status"]).await;
-        printed = String::from_utf8(status.stdout).unwrap();
-        printed.contains("the data of eu-west-1 is older than us-east-1 expects")
-    })
-    .await;
-    assert!(printed.contains("start all Regions from the same copy"), "{printed}");
+    let mut reports = vec![cluster.output()];
+    for (command, args) in
+        [("cluster", &["status"][..]), ("status", &[]), ("log", &["show", "--region", SECOND_REGION])]
+    {
+        reports.push(keyrum_tests::combined_output(&cluster.run_keyrum(command, args).await));
+    }
+    for printed in reports {
+        assert!(
+            printed.contains("eu-west-1 has lost writes") && printed.contains("restore the newest data"),
+            "{printed}"
+        );
+        assert!(printed.matches("reconcile").count() == 1 && !printed.contains("is complete"), "{printed}");
+    }
     for (from, to) in [(FIRST_REGION, SECOND_REGION), (SECOND_REGION, FIRST_REGION)] {
         let kms = sdk::client(cluster.endpoint(), from, "test");
         let created = kms.create_key().multi_region(true).send().await.unwrap();

@@ -1,10 +1,11 @@
 //! Sends and serves the RPCs between Regions.
 //!
 //! A *courier* is the task on a Region's leader that sends *deliveries*, which are batches of messages, to a remote
-//! Region. A node of another Region may only deliver messages, and make four queries: for the feature level, for the
-//! family of a key ID, for why its request to move a primary key was denied, and for whether the *identities*
-//! (accounts, users, roles and managed policies) have been sent to it. Every other RPC is rejected. This module does
-//! not interpret the messages. It passes them to the [`Receiver`] that the service registers.
+//! Region. A node of another Region may only deliver messages, and make five queries: for the feature level, for the
+//! family of a key ID, for why its request to move a primary key was denied, for whether the *identities* (accounts,
+//! users, roles and managed policies) have been sent to it, and for the keys that deleting some of those would lock.
+//! Every other RPC is rejected. This module does not interpret the messages. It passes them to the [`Receiver`] that the
+//! service registers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ use crate::ReadMode;
 use crate::group::{Group, Inner};
 use crate::multi_region::denied_moves::{DescribeDenial, MoveId};
 use crate::multi_region::wire_types::{
-    Delivery, DeliveryProgress, Extension, IdentityProgress, KeyLookup, Receipt, Receiver, Undelivered,
+    Delivery, DeliveryProgress, Extension, IdentityProgress, KeyLookup, LastManagers, ManagerQuery, Receipt, Receiver,
+    Undelivered,
 };
 use crate::rpc::pacer::transmit_allowance;
 use crate::rpc::query::{Query, QueryResponse};
@@ -135,6 +137,19 @@ impl Group {
         self.call_region(region, node, RpcKind::Deliver, &request, writes, 2 * KEY_WAIT_MAX).await
     }
 
+    /// Sends a [`ManagerQuery`] to one node of another Region.
+    pub async fn last_managers_in(
+        &self,
+        region: &Region,
+        node: NodeId,
+        query: &ManagerQuery,
+        timeout: Duration,
+    ) -> Result<LastManagers, Undelivered> {
+        let request = (Delivery::probe(None), Extension::ManagerQuery(query.clone()));
+        let writes = 0;
+        self.call_region(region, node, RpcKind::Deliver, &request, writes, timeout).await
+    }
+
     /// Returns the response to an [`Extension::KeyQuery`].
     async fn look_up_key(&self, key: KeyRef, lookup: KeyLookup) -> Result<Option<Stamp>, String> {
         if lookup == KeyLookup::Now {
@@ -243,6 +258,7 @@ pub(crate) async fn handle_cross_region_rpc(
         Some(Extension::KeyQuery(key, lookup)) => {
             return Ok(codec::encode(&Group { inner }.look_up_key(key, lookup).await?));
         }
+        Some(Extension::ManagerQuery(query)) => return Ok(codec::encode(&receiver.last_managers(query).await?)),
         Some(Extension::LevelQuery) => {
             let supported_level = inner.supported_feature_level();
             let state = Group { inner }.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
@@ -288,6 +304,10 @@ mod tests {
 
         fn identity_progress(self: Arc<Self>, _: Region) -> BoxFuture<'static, Result<IdentityProgress, String>> {
             Box::pin(async { Ok(IdentityProgress::NotSent) })
+        }
+
+        fn last_managers(self: Arc<Self>, _: ManagerQuery) -> BoxFuture<'static, Result<LastManagers, String>> {
+            Box::pin(async { Ok(LastManagers::new()) })
         }
 
         fn delivery_progress(

@@ -4,12 +4,13 @@
 //! to another form a *channel*, in which they are numbered in ascending order. The *opposite channel* runs from the
 //! receiver back to the sender.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_peers::codec::{self, CodecError};
 use keyrum_runtime::BoxFuture;
-use keyrum_state::{Caller, CallerDetails, IdentityBacklog, KeyRef, Message};
+use keyrum_state::{Caller, CallerDetails, IdentityBacklog, IdentityName, KeyRef, Message};
 use keyrum_types::{Region, SealedMaterial};
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +43,21 @@ pub(crate) enum Extension {
     DenialQuery(MoveId, Box<(Caller, CallerDetails)>),
     /// Follows an empty delivery, and requests the family stamp of the Region's key, if it has one, instead of a receipt.
     KeyQuery(KeyRef, KeyLookup),
+    /// Follows an empty delivery, and requests [`LastManagers`] instead of a receipt.
+    ManagerQuery(ManagerQuery),
 }
+
+/// Queries a Region for the users and roles whose deletion would leave one of its keys without a manager.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ManagerQuery {
+    /// The users and roles that are about to be deleted.
+    pub removed: Vec<IdentityName>,
+    /// The ARNs of the keys that need no manager, because their files are about to replace their policies.
+    pub exempt_keys: BTreeSet<String>,
+}
+
+/// The response to a [`ManagerQuery`]: each such user or role, with the ARN of one of those keys.
+pub type LastManagers = BTreeMap<IdentityName, String>;
 
 /// When a Region looks up a key for another Region.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +134,9 @@ pub trait Receiver: Send + Sync + 'static {
 
     /// Returns this Region's progress in sending the identities to the new Region `to`.
     fn identity_progress(self: Arc<Self>, to: Region) -> BoxFuture<'static, Result<IdentityProgress, String>>;
+
+    /// Responds to another Region's query about this Region's keys.
+    fn last_managers(self: Arc<Self>, query: ManagerQuery) -> BoxFuture<'static, Result<LastManagers, String>>;
 
     /// Returns the progress of the deliveries to the Region `to`, once it exceeds `known` or after a short wait.
     fn delivery_progress(

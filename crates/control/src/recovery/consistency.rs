@@ -1,11 +1,12 @@
-//! Compares the Regions with each other and reports their differences, for `keyrum cluster status` and the control API.
-//! It changes nothing.
+//! Compares the Regions with each other and reports their differences, for every command that reports a cluster's
+//! health, and for the control API. It changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_node::data::DataDir;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
+use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
@@ -19,10 +20,39 @@ use crate::status::{NodeReport, leader_with_quorum, statuses_in};
 const KEYS_SHOWN_MAX: usize = 20;
 
 /// The response to `GET /_keyrum/consistency`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ConsistencyReport {
-    /// One message for each difference between the Regions, including the command that repairs it.
+    /// One message for each difference between the Regions. The first that a command repairs names that command.
     pub problems: Vec<String>,
+    /// The Regions that have lost writes which another Region has seen, or may have seen if it does not respond.
+    #[serde(default)]
+    pub diverged: BTreeSet<Region>,
+}
+
+/// The advice for a difference whose cause is in an unknown Region.
+pub(super) const RECONCILE_ANY: &str = "Run `keyrum cluster reconcile REGION` with the Region that lost data";
+
+/// A difference between the Regions.
+pub(super) struct Difference {
+    pub(super) text: String,
+    /// The sentence that names `keyrum cluster reconcile`, if that command repairs the difference.
+    pub(super) advice: Option<String>,
+}
+
+impl From<String> for Difference {
+    fn from(text: String) -> Self {
+        Self { text, advice: None }
+    }
+}
+
+/// Returns the messages about the differences, of which only the first with advice has it.
+fn describe(differences: Vec<Difference>) -> Vec<String> {
+    let first = differences.iter().position(|difference| difference.advice.is_some());
+    let message = |(index, Difference { text, advice })| match advice {
+        Some(advice) if first == Some(index) => format!("{text}. {advice}"),
+        _ => text,
+    };
+    differences.into_iter().enumerate().map(message).collect()
 }
 
 /// Compares the Regions that have a leader according to `nodes`.
@@ -60,58 +90,87 @@ pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<C
         reconciler.removed = data_dir.record().removed_regions.clone();
     }
 
-    let (blocked, differences) =
-        tokio::join!(blocked_channels::find(&leaders), differences(cluster, &reconciler, has_broken_channel));
-    problems.extend(blocked.into_iter().chain(differences?));
-    Ok(ConsistencyReport { problems })
+    let comparing = async {
+        let mut diverged = diverged_regions(&reconciler).await?;
+        let mut differences = differences(cluster, &reconciler, &diverged, has_broken_channel).await?;
+        for (region, other) in reconciler.unreconciled_pairs().await? {
+            if !reconciler.regions.contains_key(&other) && cluster.order.contains(&other) {
+                differences
+                    .push(format!("{region} has lost part of its log, and cannot be compared with {other}").into());
+                diverged.insert(region);
+            }
+        }
+        Ok::<_, Failure>((differences, diverged))
+    };
+    let (blocked, compared) = tokio::join!(blocked_channels::find(&leaders), comparing);
+    let (differences, diverged) = compared?;
+    problems.extend(blocked.into_iter().chain(describe(differences)));
+    Ok(ConsistencyReport { problems, diverged })
 }
 
-/// Returns a message for each difference between the reconciler's Regions.
+/// Returns the Regions that have lost writes which another Region has seen.
+///
+/// A Region records such a loss soon after its start. Until then, its message counters are lower than another Region
+/// knows them to be. They only grow, so a later view of it cannot be behind for any other reason.
+async fn diverged_regions(reconciler: &Reconciler) -> Result<BTreeSet<Region>, Failure> {
+    let mut diverged = reconciler.regions_awaiting_reconciliation().await?;
+    let (earlier, later) = (reconciler.views().await?, reconciler.views().await?);
+    for (witness, view) in &earlier {
+        for (region, known) in view.channels.iter().filter(|(region, _)| !view.removed.contains(region)) {
+            let Some(own_view) = later.get(region).filter(|own| !own.removed.contains(witness)) else { continue };
+            let own = own_view.channels.get(witness).copied().unwrap_or_default();
+            if own.sent < known.cursor || own.cursor < known.delivered {
+                diverged.insert(region.clone());
+            }
+        }
+    }
+    Ok(diverged)
+}
+
+/// Returns the differences between the reconciler's Regions.
 async fn differences(
     cluster: &RunningCluster,
     reconciler: &Reconciler,
+    diverged: &BTreeSet<Region>,
     has_broken_channel: bool,
-) -> Result<Vec<String>, Failure> {
-    let mut problems = Vec::new();
-    problems.extend(reconciler.regions_awaiting_reconciliation().await?.iter().map(|region| {
-        format!("{region} has lost writes that another Region has seen; run `keyrum cluster reconcile {region}`")
+) -> Result<Vec<Difference>, Failure> {
+    let mut differences = Vec::from_iter(diverged.iter().map(|region| Difference {
+        text: format!("the Regions have diverged: {region} has lost writes that another Region has seen"),
+        advice: Some(format!(
+            "Stop the cluster and restore the newest data of {region}. If that is lost for good, run `keyrum cluster \
+             reconcile {region}`"
+        )),
     }));
     // Report a broken channel in general terms if no Region was named above.
-    if has_broken_channel && problems.is_empty() {
-        problems.push(
-            "two Regions have diverged; run `keyrum cluster reconcile REGION` with the Region that lost data"
-                .to_owned(),
-        );
+    if has_broken_channel && diverged.is_empty() {
+        let text = "two Regions have diverged".to_owned();
+        differences.push(Difference { text, advice: Some(RECONCILE_ANY.to_owned()) });
     }
-    let is_diverged = !problems.is_empty();
+    let is_diverged = !differences.is_empty();
 
     if let Some(first) = cluster.order.first() {
-        problems.extend(reconciler.frozen_iam_writes(first).await?);
+        differences.extend(reconciler.frozen_iam_writes(first).await?);
     }
     if let Some(problem) = unfinished_removal(cluster, reconciler).await? {
-        problems.push(problem);
-        return Ok(problems);
+        differences.push(problem.into());
+        return Ok(differences);
     }
-    problems.extend(reconciler.identity_differences().await?);
-    problems.extend(key_problems(reconciler, is_diverged).await?);
-    Ok(problems)
+    differences.extend(reconciler.identity_differences().await?);
+    differences.extend(key_differences(reconciler, is_diverged).await?);
+    Ok(differences)
 }
 
-/// Returns the messages about the multi-Region keys that need repair.
-async fn key_problems(reconciler: &Reconciler, is_diverged: bool) -> Result<Vec<String>, Failure> {
+/// Returns the differences of the multi-Region keys that need repair.
+async fn key_differences(reconciler: &Reconciler, is_diverged: bool) -> Result<Vec<Difference>, Failure> {
     let keys = reconciler.inspect(is_diverged).await?;
-    let mut problems = Vec::new();
-    problems.extend(keys.iter().take(KEYS_SHOWN_MAX).map(|(key, problem)| {
-        format!("multi-Region key {} of account {} needs repair: {problem}", key.id, key.account)
+    let mut differences = Vec::from_iter(keys.iter().take(KEYS_SHOWN_MAX).map(|(key, problem)| {
+        format!("multi-Region key {} of account {} needs repair: {problem}", key.id, key.account).into()
     }));
     if !keys.is_empty() {
-        problems.push(format!(
-            "Multi-Region keys that need repair: {}. Run `keyrum cluster reconcile REGION` with the Region that \
-             lost data",
-            keys.len()
-        ));
+        let text = format!("Multi-Region keys that need repair: {}", keys.len());
+        differences.push(Difference { text, advice: Some(RECONCILE_ANY.to_owned()) });
     }
-    Ok(problems)
+    Ok(differences)
 }
 
 /// Returns a message if a Region's removal is unfinished.

@@ -49,6 +49,7 @@ impl Supervisor {
         // Nobody can observe these delays yet.
         topology.emulation.hold_transient = None;
         topology.emulation.propagation_delay = None;
+        topology.required_waits = None;
         if topology.test_clock {
             topology.key_stores.mocks = MockKeyStores::start(&self.world, &root).await?;
         }
@@ -92,7 +93,9 @@ impl Supervisor {
         for node in nodes {
             let admin = self.admin_in(world, &node.name);
             admin.refresh_regions().await?;
-            home_admins.extend((node.name.region == home_region).then_some(admin));
+            if node.name.region == home_region {
+                home_admins.push(admin);
+            }
             services.push(node.service.clone());
         }
 

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use keyrum_control::api_client::EndpointUrl;
 use keyrum_control::discovery::leader::OrLeader;
 use keyrum_node::deployment::Deployment;
+use keyrum_node::switch::Switch;
 use keyrum_node::topology::Address;
 use keyrum_peers::NodeName;
 use keyrum_provision::contents::SeedOptions;
@@ -170,6 +171,10 @@ pub(crate) struct Up {
     pub(crate) deployment: Deployment,
     #[command(flatten)]
     pub(crate) seed_options: SeedOptions,
+    /// Make code fail every time if it does not wait for a new replica, a move of the primary Region or an on-demand
+    /// rotation [default: true in a test cluster]
+    #[arg(long, switch(), help_heading = keyrum_node::deployment::EMULATION)]
+    pub(crate) require_waits: Option<bool>,
     /// Data directory [default: the topology file's `data`, or .keyrum]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,

@@ -14,8 +14,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use keyrum_control::controller::Controller;
-use keyrum_control::history::{self, HistoryPage, HistoryQuery, LIMIT_MAX, RegionEntry};
+use keyrum_control::history::{self, Coverage, HistoryPage, HistoryQuery, LIMIT_MAX, RegionEntry};
 use keyrum_control::logical_ids::{KeyName, Lookup};
+use keyrum_control::recovery::consistency::ConsistencyReport;
 use keyrum_runtime::lock;
 use keyrum_terminal::output::{self, IgnoreBrokenPipe};
 use keyrum_types::{Region, escape_for_terminal};
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 pub(crate) use self::text::format_time;
 pub(crate) use self::verify::verify;
 use crate::cli::LogShow;
-use crate::{Failure, selection};
+use crate::{Failure, comparison, selection};
 
 /// How often the progress of building an index is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,7 +78,8 @@ pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    printer.summarize(&last_page);
+    let differences = comparison::compare_now(&printer.controller).await;
+    printer.summarize(&last_page, &differences);
     if args.follow {
         follow::follow(printer, last_page).await?;
     }
@@ -181,7 +183,7 @@ impl Printer {
 
     /// Prints the number of entries and the range that was searched. The summary goes to standard error, so that
     /// standard output contains only entries.
-    fn summarize(&self, page: &HistoryPage) {
+    fn summarize(&self, page: &HistoryPage, differences: &ConsistencyReport) {
         let HistoryQuery { key_id, region, all_regions, .. } = &self.query;
         let scope = region.as_ref().filter(|_| !all_regions).map_or("any Region", Region::as_str);
         if let Some(id) = key_id.filter(|_| self.printed == 0) {
@@ -190,13 +192,19 @@ impl Printer {
         if let Some(warning) = &page.warning {
             output::print_stderr(&format!("keyrum: warning: {warning}"));
         }
+        if !differences.diverged.is_empty() {
+            comparison::warn(differences);
+        }
+
+        let describe =
+            |coverage: &Coverage| text::describe_coverage(coverage, differences.diverged.contains(&coverage.region));
         let count = format!("{} {}", self.printed, if self.printed == 1 { "entry" } else { "entries" });
         if let ([coverage], false) = (&page.regions[..], all_regions) {
-            return output::print_stderr(&format!("{count}; {}", text::describe_coverage(coverage)));
+            return output::print_stderr(&format!("{count}; {}", describe(coverage)));
         }
         output::print_stderr(&count);
         for coverage in &page.regions {
-            output::print_stderr(&format!("{}: {}", coverage.region, text::describe_coverage(coverage)));
+            output::print_stderr(&format!("{}: {}", coverage.region, describe(coverage)));
         }
     }
 }

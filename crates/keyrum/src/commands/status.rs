@@ -1,4 +1,5 @@
-//! `keyrum status`: summarizes a running cluster, with one line for each Region and each fault.
+//! `keyrum status`: summarizes a running cluster, with one line for each Region, each fault, and each difference between
+//! the Regions.
 
 use std::process::ExitCode;
 
@@ -10,25 +11,28 @@ use keyrum_terminal::output;
 use serde_json::json;
 
 use super::cluster::readiness::not_ready_cause;
-use crate::{Failure, cli, selection};
+use crate::{Failure, cli, comparison, selection};
 
 #[derive(Clone, Copy)]
 enum RegionStatus {
     Ready,
     Degraded,
+    /// The Region serves, but has lost writes that another Region has seen.
+    Diverged,
     Unavailable,
     Outage,
 }
 
 impl RegionStatus {
     fn serves(self) -> bool {
-        matches!(self, Self::Ready | Self::Degraded)
+        matches!(self, Self::Ready | Self::Degraded | Self::Diverged)
     }
 
     fn name(self) -> &'static str {
         match self {
             Self::Ready => "ready",
             Self::Degraded => "degraded",
+            Self::Diverged => "diverged",
             Self::Unavailable => "unavailable",
             Self::Outage => "outage",
         }
@@ -40,6 +44,7 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     let (controller, report) = selection::inspect(selector).await?;
     // Only a test cluster can list its faults.
     let faults = controller.faults().await.ok();
+    let differences = comparison::compare(&controller, &report.nodes, comparison::TIMEOUT).await;
     let endpoint = selection::endpoint_of(&controller).await?;
     let data = match &controller {
         Controller::Local(local) => Some(std::path::absolute(&local.directory)?.display().to_string()),
@@ -58,7 +63,10 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     for nodes in by_region {
         let region = nodes[0].region();
         let ready = Vec::from_iter(nodes.iter().filter(|node| not_ready_cause(node).is_none()));
-        let status = region_status(nodes, ready.len(), faults.as_ref());
+        let mut status = region_status(nodes, ready.len(), faults.as_ref());
+        if status.serves() && differences.diverged.contains(&nodes[0].node.region) {
+            status = RegionStatus::Diverged;
+        }
         is_available &= status.serves();
         let leader = leader_name(nodes, &ready);
         let counts = format!("{}/{}", ready.len(), nodes.len());
@@ -79,7 +87,12 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     } else if faults.is_some() {
         text += "\nFaults: none\n";
     }
-    let json = json!({ "endpoint": endpoint, "data": data, "regions": regions, "faults": summaries });
+    if !differences.problems.is_empty() {
+        text += &format!("\n{}\n", differences.problems.join("\n"));
+    }
+    let json = json!({
+        "endpoint": endpoint, "data": data, "regions": regions, "faults": summaries, "problems": differences.problems,
+    });
     output::report(&text, &json)?;
     Ok(if is_available { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -34,7 +34,7 @@ use super::dev::hooks::READY;
 use crate::commands::xks::mock_key_stores_error;
 use crate::serve::data_dir::claim_data_dir;
 use crate::serve::{banner, console};
-use crate::{Failure, cli, notices, selection};
+use crate::{Failure, cli, comparison, notices, selection};
 
 const MULTI_HOST_ERROR: &str = "nothing was started: the topology file places nodes on several machines, and \
      `keyrum cluster up` runs nodes only on this one. Prepare each machine with `keyrum cluster bundle`, and start \
@@ -44,7 +44,10 @@ const MULTI_HOST_ERROR: &str = "nothing was started: the topology file places no
 pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
     let world = World::real();
-    let Plan { topology, text, contents } = load_plan(&args)?;
+    let Some((plan, args)) = signals.unless_interrupted(move || (load_plan(&args), args)).await else {
+        return Ok(ExitCode::from(INTERRUPTED));
+    };
+    let Plan { topology, text, contents } = plan?;
     // Validate these settings once here. Otherwise every node would read their files and fail separately.
     let _ = attestation_roots(topology.emulation.attestation_root.as_deref())?;
     let _ = topology.key_stores.load_backends()?;
@@ -134,6 +137,10 @@ fn prepare_data_dir(args: &cli::Up, world: &World, topology: &Topology, text: &s
     Ok(data_dir)
 }
 
+fn local_cluster(supervisor: &Arc<Supervisor>) -> LocalCluster {
+    LocalCluster { directory: supervisor.data_dir().root().to_owned(), supervisor: Some(supervisor.clone()) }
+}
+
 /// Opens the endpoint, with the control API and the console.
 async fn open_endpoint(
     args: &cli::Up,
@@ -143,8 +150,7 @@ async fn open_endpoint(
     supervisor: &Arc<Supervisor>,
     console_access: Option<Access>,
 ) -> Result<Server, Failure> {
-    let directory = supervisor.data_dir().root().to_owned();
-    let cluster = LocalCluster { directory, supervisor: Some(supervisor.clone()) };
+    let cluster = local_cluster(supervisor);
     let control = ControlServer::for_topology(cluster.clone(), topology);
     let console = console_access.map(|mut console_access| {
         console_access.control_api = control.is_enabled();
@@ -184,6 +190,7 @@ async fn run_until_stopped(
     // a signal.
     let start_and_announce = async {
         supervisor.start(listeners).await?;
+        comparison::warn_at_start(local_cluster(supervisor)).await;
         let addresses = supervisor.publish_ready_file()?;
         let is_ephemeral = false;
         banner::print(&addresses, &supervisor.data_dir(), &[addr], is_ephemeral, has_console);

@@ -60,7 +60,7 @@ use crate::serve::layout::Layout;
 use crate::serve::listen::EndpointListeners;
 use crate::serve::node::wait_for_stdin_close;
 use crate::serve::{banner, console, listen};
-use crate::{Failure, cli};
+use crate::{Failure, cli, comparison};
 
 /// Runs the cluster until it receives a signal or a stop request, or until its command exits.
 pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failure> {
@@ -68,7 +68,10 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let mut world = World::real();
     world.tasks = tasks;
     check_stdin_flags(&args)?;
-    let mut layout = Layout::for_dev(&args)?;
+    let Some((layout, args)) = signals.unless_interrupted(move || (Layout::for_dev(&args), args)).await else {
+        return Ok(ExitCode::from(INTERRUPTED));
+    };
+    let mut layout = layout?;
     let scripts = InitScripts::find(&args.init)?;
     if let Some(url) = &args.forward {
         listen::check_upstream(url, &args.ports())?;
@@ -145,7 +148,9 @@ pub(crate) async fn with_private_cluster<T>(
     let mut signals = Signals::catch()?;
     let mut world = World::real();
     world.tasks = tasks;
-    let mut layout = Layout::for_dev(&args)?;
+    let (layout, args) =
+        signals.unless_interrupted(move || (Layout::for_dev(&args), args)).await.ok_or("interrupted")?;
+    let mut layout = layout?;
     layout.contents.summary = SummaryOutput::Discard;
     layout.contents.skip_rsa_generation();
     let (mut topology, _) = build_topology(&args, &layout)?;
@@ -193,10 +198,7 @@ fn build_topology(args: &cli::Dev, layout: &Layout) -> Result<(Topology, Option<
     let port = args.ports()[0];
     let mut topology = Topology::for_dev(&layout.regions, port, args.bind, layout.account)?;
     topology.emulation = args.deployment.emulation.clone();
-    let has_no_hold = args.deployment.emulation.hold_transient.is_some_and(|hold| hold.is_zero());
-    if args.require_waits.unwrap_or(true) && !has_no_hold {
-        topology.required_waits = Some(keyrum_service::RequiredWaits::default());
-    }
+    topology.set_required_waits(args.require_waits);
     topology.set_timing(keyrum_consensus::Timing::new(args.heartbeat, args.election_timeout)?);
     topology.allow_origins = args.allow_origin.clone();
     topology.set_weakest_reads(args.weakest_reads)?;
@@ -521,6 +523,10 @@ impl Session<'_> {
         let region = addresses.first_region();
         self.first_use.open();
         self.hooks.run_scripts(&addresses.endpoint, region).await;
+        if self.hooks.had_data.load(Ordering::SeqCst) {
+            let directory = self.supervisor.data_dir().root().to_owned();
+            comparison::warn_at_start(LocalCluster { directory, supervisor: Some(self.supervisor.clone()) }).await;
+        }
         // A program that sees the ready file may expect the warnings of the start in the output.
         keyrum_runtime::stdio::flush();
         let addresses = self.supervisor.publish_ready_file()?;

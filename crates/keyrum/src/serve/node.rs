@@ -115,7 +115,7 @@ impl NodeSetup {
         // Only the first Region, the home Region, accepts changes to identities.
         let is_in_home = data_dir.record().regions.first().is_some_and(|home| home.name == name.region);
         let has_file = topology.identities.as_ref().is_some_and(|file| file.exists());
-        topology.applies_identity_file = !args.supervised && is_in_home && has_file;
+        topology.awaits_identity_file.send_replace(!args.supervised && is_in_home && has_file);
         let own_address = data_dir.node(&name).map(|record| record.address);
         if let (true, Some(Address::Ip(IpAddr::V4(own_ip)))) = (args.supervised, own_address)
             && !own_ip.is_loopback()
@@ -165,9 +165,11 @@ impl NodeSetup {
         let admin_client = standalone.and_then(|standalone| standalone.admin(&self.world, &self.name));
         async move {
             let file = self.topology.identities.clone().filter(|_| declares_identities);
+            let end_attempt = || _ = self.topology.awaits_identity_file.send_replace(false);
             if let Some((admin_client, file)) = admin_client.zip(file) {
-                identities::declare_identities(self.name.clone(), admin_client, file).await;
+                identities::declare_identities(self.name.clone(), admin_client, file, end_attempt).await;
             }
+            end_attempt();
             std::future::pending().await
         }
     }

@@ -129,7 +129,7 @@ impl<'a> ListedNode<'a> {
             identity_home: data_dir.record().regions.first().map(|home| home.name.clone()),
             is_added_region: self.region.is_added_later,
             has_identity_file: topology.identities.is_some(),
-            applies_identity_file: topology.applies_identity_file,
+            awaits_identity_file: topology.awaits_identity_file.clone(),
             domain_keys: Some(Arc::new(domain_keys)),
             key_stores: Arc::new(key_stores),
             faults: storage.faults.clone(),

@@ -12,12 +12,13 @@ use keyrum_consensus::readiness::Cause;
 use keyrum_control::admin_client::AdminClient;
 use keyrum_control::region_client::RegionClient;
 use keyrum_peers::NodeName;
+use keyrum_service::LockoutCheck;
 use keyrum_terminal::output;
 use tokio::time::{Instant, sleep};
 
 use super::{IdentitiesError, IdentitiesFile};
 
-/// How often the node is polled for its identities. Until it responds, an access key that was removed still works.
+/// How often the node is polled for its identities. Until it responds, it is not ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long to wait after a failed attempt.
@@ -31,8 +32,9 @@ const OTHER_NODES_TIMEOUT: Duration = Duration::from_secs(15);
 const ATTEMPTS_MAX: u32 = 5;
 
 /// Creates the new identities in `file`, and applies its edits. `node` is the admin API of the node `name`, which must
-/// belong to the cluster's first Region. Errors are printed instead of returned.
-pub async fn declare_identities(name: NodeName, node: AdminClient, file: PathBuf) {
+/// belong to the cluster's first Region. Errors are printed instead of returned. The node serves once it has applied the
+/// file, or once a failed attempt has called `end_attempt`.
+pub async fn declare_identities(name: NodeName, node: AdminClient, file: PathBuf, end_attempt: impl Fn()) {
     let loaded = IdentitiesFile::read(&file);
     // This request fails until the Region has been bootstrapped, and has a quorum.
     while node.identities().await.is_err() {
@@ -40,17 +42,24 @@ pub async fn declare_identities(name: NodeName, node: AdminClient, file: PathBuf
     }
     let identities = match loaded {
         Ok(identities) => identities,
-        Err(error) => return report_unusable_file(&node, &error).await,
+        Err(error) => {
+            end_attempt();
+            return report_unusable_file(&node, &error).await;
+        }
     };
 
     let client = RegionClient::new(name.region.clone(), vec![node]);
     let (name, applies_edits) = (name.to_string(), true);
     for attempt in 1..=ATTEMPTS_MAX {
-        match identities.declare(&client, Some(&name), applies_edits).await {
+        let error = match identities.declare(&client, Some(&name), applies_edits, LockoutCheck::default()).await {
             Ok(declared) => return output::print_best_effort(&declared.summary),
-            Err(error) if attempt == ATTEMPTS_MAX => output::print_stderr(&format!("keyrum: {error}")),
-            Err(_) => sleep(RETRY_DELAY).await,
+            Err(error) => error,
+        };
+        if attempt == 1 || attempt == ATTEMPTS_MAX {
+            output::print_stderr(&format!("keyrum: attempt {attempt} of {ATTEMPTS_MAX}: {error}"));
         }
+        end_attempt();
+        sleep(RETRY_DELAY).await;
     }
 }
 

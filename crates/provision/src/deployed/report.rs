@@ -120,7 +120,8 @@ impl Report {
     pub(super) fn empty_file(&mut self, file: &Definition) {
         let reason = "it has no resources; if it should, write it again in the module's directory and workspace";
         let skip = Skip::gap(GapKind::KeySettings, reason).caused_by(GapCause::EmptyFile);
-        self.skip_with_warning(file, skip.keeping([Kept::Stack(self.stack(file).target())]), reason);
+        let warning = format!("{reason}. It {}", keyrum_types::text::defines_nothing("`Resources: {}`"));
+        self.skip_with_warning(file, skip.keeping([Kept::Stack(self.stack(file).target())]), &warning);
     }
 
     /// Returns whether the files leave open what the resource with an ARN is, or whether it exists.

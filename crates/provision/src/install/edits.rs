@@ -29,6 +29,8 @@ pub(super) const DELETION: &str = "deletion";
 pub(super) const REMOVAL: &str = "removal";
 /// Pending while an update keeps a key disabled. No file sets it.
 pub(super) const SUSPENSION: &str = "suspension";
+/// Pending while a policy that still names a deleted principal is bound to one that has returned. No file sets it.
+pub(super) const PRINCIPALS: &str = "principals";
 pub(super) const TARGET: &str = "target";
 pub(super) const NAME: &str = "name";
 pub(super) const PATH: &str = "path";
@@ -203,17 +205,5 @@ fn define_identity(identity: &Identity, sources: &PartSources, definition: &mut 
     for arn in &iam.attached {
         definition.continue_with(&sources_of(Part::AttachedPolicy(Some(arn.clone()))));
         definition.set(PartKind::AttachedPolicy.part(arn), "");
-    }
-}
-
-/// The unique IDs of the roles and users that this start has replaced, each with its successor's.
-#[derive(Default)]
-pub(super) struct ReplacedIds(pub(super) Vec<(String, String)>);
-
-impl ReplacedIds {
-    /// Returns a stored policy with the successors in place of the replaced principals, if it names any.
-    pub(super) fn rebind(&self, stored: &str) -> Option<String> {
-        let rebound = self.0.iter().fold(stored.to_owned(), |text, (old, new)| text.replace(old, new));
-        (rebound != stored).then_some(rebound)
     }
 }

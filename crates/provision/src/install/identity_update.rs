@@ -5,19 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_service::successors;
 use keyrum_state::{IamSettings, Identity, ManagedPolicy, POLICY_VERSIONS_MAX, Role, State, StoredPolicy, User};
 use keyrum_types::UnixMillis;
 
 use super::canonical_name::{has_generated_id, id_of};
 use super::difference::Differences;
-use super::edits::{BOUNDARY, DESCRIPTION, NAME, PATH, POLICY_DOCUMENT, ReplacedIds, SESSION_DURATION, TRUST_POLICY};
+use super::edits::{BOUNDARY, DESCRIPTION, NAME, PATH, POLICY_DOCUMENT, SESSION_DURATION, TRUST_POLICY};
 use super::provenance::PartKind;
+use super::rebinding::Rebinding;
 use crate::position::Position;
 
-/// The length of a template identity's unique ID: a prefix such as `AROA`, and 17 hexadecimal digits of a hash.
-const UNIQUE_ID_CHARS: usize = 21;
-/// How many digits at the end of a unique ID [`successor_id`] replaces.
-const REVISION_DIGITS: usize = 9;
 /// What follows the prefix, such as `AROA`, in the [`successor_id`] of an ID from AWS.
 const SUCCESSOR_MARK: &str = "00000000";
 
@@ -87,14 +85,11 @@ pub(super) fn prepare(state: &State, identity: &Identity, ids: &ChangedIds, now:
 
 /// Returns the unique ID for an identity that is created again after a deletion.
 ///
-/// The sessions and grants of the deleted identity must not work for its successor. The end of the assumed ID therefore
-/// becomes the deletion's *revision*, its number among the changes to identities. All digits must be hexadecimal,
+/// The sessions and grants of the deleted identity must not work for its successor. All digits must be hexadecimal,
 /// because `canonical_name::has_generated_id` recognizes a stack's identity by that.
 fn successor_id(assumed_id: &str, is_generated: bool, deletion_revision: u64) -> String {
-    let kept_chars = UNIQUE_ID_CHARS - REVISION_DIGITS;
-    let start =
-        if is_generated { format!("{assumed_id:.kept_chars$}") } else { format!("{assumed_id:.4}{SUCCESSOR_MARK}") };
-    format!("{start}{deletion_revision:0REVISION_DIGITS$X}")
+    let start = if is_generated { assumed_id.to_owned() } else { format!("{assumed_id:.4}{SUCCESSOR_MARK}") };
+    successors::successor_id(&start, deletion_revision)
 }
 
 /// Returns whether `wanted` is another role or user than `existing`, because AWS has given it another unique ID.
@@ -107,11 +102,10 @@ pub(super) fn is_replaced(existing: &Identity, wanted: &Identity) -> bool {
 /// Notes how `existing` differs from `wanted`, which comes from [`prepare`], and returns it with this start's changes.
 /// `template_parts` names the parts that a template has set on this identity, now or earlier.
 pub(super) fn update(
-    state: &State,
+    rebinding: Rebinding<'_>,
     existing: &Identity,
     wanted: &Identity,
     template_parts: &BTreeSet<String>,
-    replaced_ids: &ReplacedIds,
     differences: &mut Differences,
 ) -> Identity {
     let mut updated = existing.clone();
@@ -127,9 +121,9 @@ pub(super) fn update(
                 &mut role.session_seconds_max,
                 &wanted.session_seconds_max,
             );
-            update_trust_policy(differences, state, replaced_ids, &mut role.trust, &wanted.trust);
+            update_trust_policy(differences, rebinding, &mut role.trust, &wanted.trust);
             role.tags = differences.merge(PartKind::Tag, &role.tags, &wanted.tags, template_parts);
-            role.policies = differences.merge(PartKind::InlinePolicy, &role.policies, &wanted.policies, template_parts);
+            role.policies = merge_policies(differences, rebinding, &role.policies, &wanted.policies, template_parts);
             differences.note_and_overwrite(BOUNDARY, &mut role.boundary, &None);
             update_settings(differences, &mut role.iam, &wanted.iam, template_parts);
         }
@@ -137,15 +131,15 @@ pub(super) fn update(
             differences.note_and_overwrite(NAME, &mut user.name, &wanted.name);
             differences.note_and_overwrite(PATH, &mut user.path, &wanted.path);
             user.tags = differences.merge(PartKind::Tag, &user.tags, &wanted.tags, template_parts);
-            user.policies = differences.merge(PartKind::InlinePolicy, &user.policies, &wanted.policies, template_parts);
+            user.policies = merge_policies(differences, rebinding, &user.policies, &wanted.policies, template_parts);
             differences.note_and_overwrite(BOUNDARY, &mut user.boundary, &None);
             update_settings(differences, &mut user.iam, &wanted.iam, template_parts);
-            for group in state.groups_of(&user.iam) {
+            for group in rebinding.identities.groups_of(&user.iam) {
                 let remark = format!("the user was added to the group {} outside the {noun}", group.name);
                 differences.remarks.push(remark);
             }
         }
-        (Identity::Policy(policy), Identity::Policy(wanted)) => update_policy(differences, policy, wanted),
+        (Identity::Policy(policy), Identity::Policy(wanted)) => update_policy(differences, rebinding, policy, wanted),
         // The caller found `existing` by the name of `wanted`, which includes the kind, so no other pair occurs.
         _ => {}
     }
@@ -155,21 +149,35 @@ pub(super) fn update(
 /// Replaces a role's `stored` trust policy, unless it differs from `wanted` only in which principals are bound.
 fn update_trust_policy(
     differences: &mut Differences,
-    state: &State,
-    replaced_ids: &ReplacedIds,
+    rebinding: Rebinding<'_>,
     stored: &mut StoredPolicy,
     wanted: &StoredPolicy,
 ) {
     // `stored` still has the ARN of any principal that did not exist when it was written. If that principal exists now,
     // `wanted` has its unique ID instead. Bind `stored` again, so that this does not count as an edit of the template.
-    let is_equivalent = state.bind_policy(stored.text()) == wanted.text();
-    // The policy follows a principal that the files have replaced, unless the API has changed it too.
-    if replaced_ids.rebind(stored.text()).is_some_and(|rebound| state.bind_policy(&rebound) == wanted.text()) {
-        differences.edits.add(TRUST_POLICY);
+    if rebinding.identities.bind_policy(stored.text()) == wanted.text() {
+        return;
     }
-    if !is_equivalent {
-        differences.note_and_overwrite(TRUST_POLICY, stored, wanted);
+    if let Some(rebound) = rebinding.follow(TRUST_POLICY, stored.text(), wanted.text(), differences) {
+        *stored = StoredPolicy::new(rebound);
     }
+    differences.note_and_overwrite(TRUST_POLICY, stored, wanted);
+}
+
+/// Returns the inline policies after this start. They have no principals, but a condition may test a role's unique ID.
+fn merge_policies(
+    differences: &mut Differences,
+    rebinding: Rebinding<'_>,
+    stored: &BTreeMap<String, StoredPolicy>,
+    wanted: &BTreeMap<String, StoredPolicy>,
+    template_parts: &BTreeSet<String>,
+) -> BTreeMap<String, StoredPolicy> {
+    for (name, policy) in stored {
+        if let Some(wanted) = wanted.get(name) {
+            rebinding.follow(&PartKind::InlinePolicy.part(name), policy.text(), wanted.text(), differences);
+        }
+    }
+    differences.merge(PartKind::InlinePolicy, stored, wanted, template_parts)
 }
 
 /// Updates the settings that roles and users have in common.
@@ -190,14 +198,20 @@ fn update_settings(
 
 /// Updates a managed policy. As in CloudFormation, a new document becomes the default version, and displaces the oldest
 /// if there are too many.
-fn update_policy(differences: &mut Differences, policy: &mut ManagedPolicy, wanted: &ManagedPolicy) {
+fn update_policy(
+    differences: &mut Differences,
+    rebinding: Rebinding<'_>,
+    policy: &mut ManagedPolicy,
+    wanted: &ManagedPolicy,
+) {
     differences.note_and_overwrite(NAME, &mut policy.name, &wanted.name);
     differences.note_and_overwrite(PATH, &mut policy.path, &wanted.path);
     differences.note_and_overwrite(DESCRIPTION, &mut policy.description, &wanted.description);
 
     let version = &wanted.versions[&wanted.default_version];
-    let differs = policy.versions.get(&policy.default_version).is_none_or(|it| it.document != version.document);
-    if differs && differences.differs(POLICY_DOCUMENT) {
+    let stored = policy.versions.get(&policy.default_version).map_or("", |it| it.document.text());
+    rebinding.follow(POLICY_DOCUMENT, stored, version.document.text(), differences);
+    if stored != version.document.text() && differences.differs(POLICY_DOCUMENT) {
         // `versions` is ordered by version number, and `last_version` is the highest number ever assigned.
         policy.last_version += 1;
         policy.default_version = policy.last_version;

@@ -14,9 +14,10 @@ use keyrum_state::{Key, KeyRef, State};
 use keyrum_types::{AliasName, KeyState, MultiRegionRole, Origin, hex};
 
 use super::difference::Differences;
-use super::edits::{DELETION, DESCRIPTION, KEY_POLICY, KEY_STATE, REMOVAL, ROTATION, ReplacedIds, SUSPENSION};
+use super::edits::{DELETION, DESCRIPTION, KEY_POLICY, KEY_STATE, REMOVAL, ROTATION, SUSPENSION};
 use super::identity_update::ChangedIds;
 use super::provenance::PartKind;
+use super::rebinding::Rebinding;
 use super::unknown_parts::PartsOfResource;
 use crate::description::{KeySource, LOCKED_POLICY_ID, WantedKey, WantedState};
 use crate::skip::Part;
@@ -31,7 +32,7 @@ pub(super) struct Comparison<'a> {
     /// The identities as they will be when the settings are applied, seen from the key's Region.
     pub(super) identities: &'a State,
     pub(super) ids: &'a ChangedIds,
-    pub(super) replaced_ids: &'a ReplacedIds,
+    pub(super) rebinding: Rebinding<'a>,
     pub(super) edits: Edits,
     /// The parts that the file does not show. They stay as they are, except that a new key gets placeholders.
     pub(super) unknown: PartsOfResource<'a>,
@@ -105,10 +106,8 @@ impl Comparison<'_> {
             return;
         }
 
-        // A policy follows a role that the files have replaced, unless the API has changed it too.
-        if self.replaced_ids.rebind(stored).is_some_and(|rebound| normalize(&rebound) == normalized) {
-            update.differences.edits.add(KEY_POLICY);
-        }
+        update.settings.policy =
+            self.rebinding.follow(KEY_POLICY, &normalize(stored), &normalized, &mut update.differences);
         if update.differences.differs(KEY_POLICY) {
             update.settings.policy = Some(wanted);
         }
@@ -198,9 +197,10 @@ impl Comparison<'_> {
                     wanted.contains_key(id) || update.differences.is_from_file(&PartKind::Grant.part(id), stack_parts)
                 }),
         );
-        // A grant follows a role that the files have replaced. The API cannot have changed its terms.
-        for id in current.keys().filter(|id| wanted.contains_key(*id) && !self.replaced_ids.0.is_empty()) {
-            update.differences.edits.add(&PartKind::Grant.part(id));
+        for (id, grant) in &wanted {
+            if current.contains_key(id) && self.rebinding.is_for_successor(&grant.terms) {
+                update.differences.edits.add(&PartKind::Grant.part(id));
+            }
         }
 
         self.unknown.fill_in(PartKind::Grant, &mut wanted, &current);

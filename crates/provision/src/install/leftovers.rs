@@ -122,8 +122,7 @@ fn of_key_lists<'r>(regions: &'r Regions<'_>, baseline: &Baseline, notice: &mut 
         if baseline.edits(arn).contains(DEFINITION) {
             leftovers.push(Leftover { arn: arn.to_owned(), label: arn.to_owned(), existing, keep_reason: None });
         } else {
-            let remark =
-                "it is no longer loaded, but its keys and aliases stay; to remove them, load it with `keys: []`";
+            let remark = "it is no longer loaded, or is empty, but its keys and aliases stay; to remove them, load it with `keys: []`";
             notice.add_remark(list, remark.to_owned());
         }
     }

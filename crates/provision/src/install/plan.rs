@@ -13,12 +13,13 @@ use keyrum_types::{AliasName, KeyState, MultiRegionRole, Origin, Region, UnixMil
 
 use super::canonical_name::CanonicalName;
 use super::difference::{Differences, Notice, label};
-use super::edits::{ReplacedIds, SUSPENSION, TARGET, UNIQUE_ID};
+use super::edits::{SUSPENSION, TARGET, UNIQUE_ID};
 use super::identity_update::{self, ChangedIds};
 use super::key_update::{Comparison, KeyUpdate};
 use super::leftovers::{self, Removals};
 use super::ownership::IdentityEntries;
 use super::provenance::Provenance;
+use super::rebinding::{Rebinding, Replacements};
 use super::regions::Regions;
 use super::suspension::Suspension;
 use super::unknown_parts::UnknownParts;
@@ -64,7 +65,7 @@ struct Planner<'d, 'a> {
     description: &'d Description,
     regions: &'a Regions<'a>,
     baseline: &'a mut Baseline,
-    replaced_ids: &'a mut ReplacedIds,
+    replacements: &'a mut Replacements,
     notice: &'a mut Notice,
     changed: Vec<(String, String)>,
     /// The home Region's state after the changes so far.
@@ -79,7 +80,7 @@ impl<'d> Plan<'d> {
         regions: &Regions<'_>,
         record: &mut Stacks,
         baseline: &mut Baseline,
-        replaced_ids: &mut ReplacedIds,
+        replacements: &mut Replacements,
         notice: &mut Notice,
     ) -> Result<Self, SeedFileError> {
         // A second pass finds again what is still left.
@@ -88,7 +89,7 @@ impl<'d> Plan<'d> {
         let identities = regions.home_state().clone();
         let now = identities.region_time(regions.home.system_time());
         let mut planner =
-            Planner { description, regions, baseline, replaced_ids, notice, changed: Vec::new(), identities, now };
+            Planner { description, regions, baseline, replacements, notice, changed: Vec::new(), identities, now };
 
         let (mut identities, identities_created) = planner.plan_identities(record)?;
         let catalog = &description.catalog;
@@ -208,8 +209,8 @@ impl<'d> Planner<'d, '_> {
         differences: &mut Differences,
     ) -> Option<IdentityChange> {
         let noun = differences.noun;
-        let mut updated =
-            identity_update::update(&self.identities, existing, &wanted, stack_parts, self.replaced_ids, differences);
+        let rebinding = Rebinding { identities: &self.identities, replacements: self.replacements };
+        let mut updated = identity_update::update(rebinding, existing, &wanted, stack_parts, differences);
         if !self.regions.is_of_stack(existing) {
             if !differences.resolved.is_empty() || !differences.left.is_empty() {
                 let resource = CanonicalName::of_identity(existing);
@@ -225,8 +226,7 @@ impl<'d> Planner<'d, '_> {
 
         let is_replaced = identity_update::is_replaced(existing, &wanted) && differences.differs(UNIQUE_ID);
         if is_replaced {
-            let ids = existing.unique_id().zip(wanted.unique_id());
-            self.replaced_ids.0.extend(ids.map(|(old, new)| (old.to_owned(), new.to_owned())));
+            self.replacements.extend(wanted.unique_id().map(str::to_owned));
             updated = wanted;
         }
         if differences.resolved.is_empty() {
@@ -246,7 +246,7 @@ impl<'d> Planner<'d, '_> {
         let seen_from = |region| (region, self.identities.seen_from(Region::clone(region)));
         let identities = BTreeMap::from_iter(regions.states.keys().map(seen_from));
         let seeds = description.seeds_by_place();
-        let replaced_ids = ReplacedIds(self.replaced_ids.0.clone());
+        let replacements = self.replacements.clone();
 
         let unknown_parts = UnknownParts::of(&description.catalog);
 
@@ -267,7 +267,7 @@ impl<'d> Planner<'d, '_> {
                 state,
                 identities: &identities[region],
                 ids: &ids,
-                replaced_ids: &replaced_ids,
+                rebinding: Rebinding { identities: &identities[region], replacements: &replacements },
                 unknown: unknown_parts.of_arn(&arn),
                 edits: self.baseline.edits(&arn),
             };

@@ -103,12 +103,12 @@ impl Record {
         Ok(record)
     }
 
-    /// Replaces the notes about empty files, in a start that loads no stack.
+    /// Replaces the notes about empty files and mentioned roles, in a start that loads no stack.
     pub(super) async fn renew_notes(catalog: &Catalog, regions: &Regions<'_>) -> Result<(), String> {
         let (old, resources): (Vec<_>, Vec<_>) = regions.recorded().iter().cloned().partition(Note::is_entry);
         let may_change = false;
         let new = StoredNotes::new(old.clone(), catalog).at_begin(catalog, may_change);
-        if new == old {
+        if Stacks::from(new.clone()).iter().eq(&old) {
             return Ok(());
         }
         regions.record(&[resources, new].concat().into()).await

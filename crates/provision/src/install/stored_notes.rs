@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_control::failover::{Gap, GapKind, Note};
-use keyrum_state::StackResource;
+use keyrum_state::{StackResource, Stacks};
 use keyrum_types::{AccountId, Arn};
 
 use crate::catalog::{Catalog, RootStack, StackFormat};
@@ -41,10 +41,13 @@ impl StoredNotes {
     /// Sorts the entries of the old record that hold notes.
     pub(super) fn new(entries: Vec<StackResource>, catalog: &Catalog) -> Self {
         let mut notes = Self::default();
-        for entry in entries {
-            // The roles of an account stay as earlier files described them, until other files define any there.
+        let (earlier, today) = (Stacks::from(entries), Stacks::from(catalog.role_entries.clone()));
+        for entry in earlier.iter().cloned() {
+            // The roles of an account stay as earlier files described them, until other files define any there, or
+            // replace mere mentions with their own.
             if let Some(account) = entry.account_of_role_entry() {
-                if catalog.role_entries.iter().all(|new| new.account_of_role_entry() != Some(account)) {
+                let is_described = catalog.role_entries.iter().any(|new| new.account_of_role_entry() == Some(account));
+                if !today.defines_roles_in(account) && (earlier.defines_roles_in(account) || !is_described) {
                     notes.of_other_stacks.push(entry);
                 }
                 continue;

@@ -23,6 +23,7 @@ use crate::yaml::{LineError, parse_yaml};
 #[serde(deny_unknown_fields)]
 struct File {
     /// The keys to create.
+    #[serde(deserialize_with = "or_default")]
     keys: Vec<Spanned<Key>>,
 }
 

@@ -198,7 +198,7 @@ impl Reader {
             return Err(start.problem("the file has more than a million values"));
         }
         if events.is_empty() {
-            return Err(start.problem("the file is empty"));
+            return Err(start.problem("the file is empty; to remove a stack's resources, write `Resources: {}` in it"));
         }
 
         // Find where each anchored value starts, and build the first document.

@@ -50,6 +50,8 @@ pub(super) struct Stack {
     pub(super) template: TemplateNode,
     /// The resources, by logical ID.
     pub(super) resources: BTreeMap<String, Resource>,
+    /// Whether `Resources` is missing or has no value, as in a file that was cut off.
+    pub(super) defines_nothing: bool,
     /// For a nested stack, the index of its parent and its logical ID there.
     pub(super) parent: Option<(usize, String)>,
 }
@@ -198,9 +200,17 @@ impl<'a> Loader<'a> {
         self.check_name(&target, &template.at)?;
 
         let index = self.stacks.len();
+        let defines_nothing = template.find(&["Resources"]).is_none_or(TemplateNode::is_null);
         let resources = take_resources(&mut template, index)?;
         let nested: Vec<_> = resources.values().filter_map(NestedTemplate::of).collect();
-        self.stacks.push(Stack { target: target.clone(), seed_file: self.seed_file, template, resources, parent });
+        self.stacks.push(Stack {
+            target: target.clone(),
+            seed_file: self.seed_file,
+            template,
+            resources,
+            defines_nothing,
+            parent,
+        });
 
         // Add the nested stacks recursively, and link each to the resource that creates it.
         for NestedTemplate { id, file, at } in nested {

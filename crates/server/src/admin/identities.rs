@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyrum_service::{
-    AccessKeyPlan, AccountPlan, IdentityError, IdentityFileLocation, IdentityFileStart, IdentityReport, RolePlan,
-    Service, ServiceError, UserPlan,
+    AccessKeyPlan, AccountPlan, IdentityError, IdentityFileLocation, IdentityFileStart, IdentityReport, LockoutCheck,
+    RolePlan, Service, ServiceError, UserPlan,
 };
 use keyrum_state::{IdentityName, Organization, Refusal};
 use keyrum_types::{AccountId, PrincipalError, PrincipalName};
@@ -314,7 +314,14 @@ pub enum IdentityAction {
     },
     /// Applies a file at a start: creates what is new and, with `applies_edits`, applies what has changed in the file
     /// since the last start. A node that is started on its own sets `node`.
-    Load { identities: IdentitiesForm, file: IdentityFileLocation, node: Option<String>, applies_edits: bool },
+    Load {
+        identities: IdentitiesForm,
+        file: IdentityFileLocation,
+        node: Option<String>,
+        applies_edits: bool,
+        #[serde(default)]
+        lockout_check: LockoutCheck,
+    },
     /// Deletes an identity. The name can also be the organization's ID.
     Delete { name: String },
     /// Generates an access key for a user, or for an account's root user.
@@ -399,9 +406,9 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             response.applied = Some(summary_of(&report));
             report.changed()
         }
-        IdentityAction::Load { identities, file, node, applies_edits } => {
+        IdentityAction::Load { identities, file, node, applies_edits, lockout_check } => {
             let (plan, organization) = plan_for(service, &identities)?;
-            let start = IdentityFileStart { file, node: node.as_deref(), applies_edits };
+            let start = IdentityFileStart { file, node: node.as_deref(), applies_edits, lockout_check };
             let report = Box::pin(service.identities().load_identities(&plan, organization.as_ref(), &start)).await?;
             response.applied = Some(summary_of(&report));
             report.changed()
@@ -499,6 +506,7 @@ impl From<IdentityError> for AdminError {
             IdentityError::NoSuchAccessKey { .. }
             | IdentityError::NoSuchPolicy { .. }
             | IdentityError::OrganizationConflict(_)
+            | IdentityError::Lockout(_)
             | IdentityError::CannotHave { .. } => 400,
             IdentityError::PlanRejected(refusal) | IdentityError::Service(ServiceError::Refused(refusal)) => {
                 match refusal {

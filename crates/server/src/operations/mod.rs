@@ -201,7 +201,7 @@ impl Backend for Service {
         let not_ready =
             |error| ApiError::dependency_timeout(format!("The Region is not ready: {error}. Nothing was changed."));
         let wait = async move { self.identities().wait_until_admitted().await.map_err(not_ready) };
-        self.identities().delays_requests().then(|| Box::pin(wait) as _)
+        (!self.identities().is_admitted()).then(|| Box::pin(wait) as _)
     }
 
     fn is_running(&self) -> bool {

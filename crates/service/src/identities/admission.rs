@@ -5,6 +5,8 @@
 //! user would count as an account's root user. Once the Region has both, a node is *admitted*. Until then it is not
 //! ready, and its requests wait and then fail.
 //!
+//! A standalone node that applies the identity file itself is admitted only after its first attempt, whatever the result.
+//!
 //! Only a Region that was added to a cluster, or whose topology names an identity file, waits for the identities. Its
 //! leader asks the *home* Region, which manages the identities, for the number of the last queued identity message, and
 //! commits `CompleteJoin` once that message has arrived. The result is in the replicated state, so a restart needs no
@@ -43,10 +45,9 @@ impl IdentityManager {
         self.update_admission();
         let manager = self.clone();
         async move {
-            let mut applied = manager.group.applied();
             tokio::select! {
                 biased;
-                _ = applied.wait_for(|_| manager.update_admission()) => {}
+                () = manager.wait_for(|| manager.update_admission()) => {}
                 () = manager.complete_join() => {}
             }
             manager.catch_up_after_absences().await;
@@ -58,32 +59,29 @@ impl IdentityManager {
         self.is_admitted.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a request must call [`wait_until_admitted`](Self::wait_until_admitted) first.
-    pub fn delays_requests(&self) -> bool {
-        !self.is_admitted() || *self.awaits_file.borrow()
-    }
-
     /// Waits briefly until this node accepts requests, or returns why it does not.
-    ///
-    /// A node that is about to apply its identity file first waits for that, because the file may revoke the caller. It
-    /// gives up once, so that a file which cannot be applied does not take the node out of service.
     pub async fn wait_until_admitted(&self) -> Result<(), String> {
-        let group = &self.group;
-        if *self.awaits_file.borrow() {
-            let mut awaits_file = self.awaits_file.subscribe();
-            let _ = timeout(REQUEST_WAIT, awaits_file.wait_for(|awaits| !awaits)).await;
-            // Without a leader, the node has had no chance to apply the file.
-            if group.not_ready().is_none() {
-                self.awaits_file.send_replace(false);
-            }
-        }
         if self.not_ready_reason().is_some() {
             // The Region may be ready, and this node merely behind.
-            group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
-            let mut applied = group.applied();
-            let _ = timeout(REQUEST_WAIT, applied.wait_for(|_| self.not_ready_reason().is_none())).await;
+            self.group.read(ReadMode::Linearizable).await.map_err(|error| error.to_string())?;
+            let _ = timeout(REQUEST_WAIT, self.wait_for(|| self.not_ready_reason().is_none())).await;
         }
         self.not_ready_reason().map_or(Ok(()), Err)
+    }
+
+    /// Waits until a condition on this node's admission holds, or the node closes.
+    async fn wait_for(&self, condition: impl Fn() -> bool) {
+        let (mut applied, mut awaits_file) = (self.group.applied(), self.awaits_file.subscribe());
+        while !condition() {
+            let changed = tokio::select! {
+                biased;
+                changed = applied.changed() => changed,
+                changed = awaits_file.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
     }
 
     /// Updates this node's readiness, and returns whether it accepts requests.
@@ -103,7 +101,10 @@ impl IdentityManager {
                  together; start the missing nodes"
             ));
         }
-        self.is_joining().then(|| self.missing_identities_reason())
+        if self.is_joining() {
+            return Some(self.missing_identities_reason());
+        }
+        self.awaits_file.borrow().then(|| "this node is applying its identity file, which may revoke access".to_owned())
     }
 
     fn is_joining(&self) -> bool {

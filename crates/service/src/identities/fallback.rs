@@ -32,7 +32,7 @@ pub(crate) const FIRST_ABSENCE: u64 = 1;
 const WARNINGS_MAX: usize = 100;
 
 /// Returns why a role that does not exist gives no access, and the remedy.
-pub(crate) fn explain_unknown_role(name: &str, reason: NoFallback) -> String {
+pub(crate) fn explain_unknown_role(state: &State, account: AccountId, name: &str, reason: NoFallback) -> String {
     let (cause, remedy) = match reason {
         NoFallback::Exists => (
             "exists with another path or spelling, or was created after this session",
@@ -51,12 +51,14 @@ pub(crate) fn explain_unknown_role(name: &str, reason: NoFallback) -> String {
             "does not exist, and the seed files define the roles of its account",
             "Correct the name, add the role to a seed file, or create it with CreateRole",
         ),
+        NoFallback::Misspelled => ("does not exist", "Correct the name, or create the role with CreateRole"),
         NoFallback::NotCopied => (
             "could not be copied from the upstream's IAM (--forward)",
             "Create it again through Keyrum's endpoint, as AWS would accept it",
         ),
     };
-    format!("because the role {name} {cause}. {remedy}.")
+    let hint = state.misspelled_role(account, name).map_or_default(|role| format!(" Did you mean {}?", role.name));
+    format!("because the role {name} {cause}.{hint} {remedy}.")
 }
 
 impl IdentityManager {
@@ -79,7 +81,7 @@ impl IdentityManager {
         let fallback = Box::pin(self.role_fallback(ctx, caller.account, name)).await?;
         fallback.map_err(|reason| ServiceError::UnknownRole {
             session: caller.arn.clone(),
-            why: explain_unknown_role(name, reason),
+            why: explain_unknown_role(&self.group.state(), caller.account, name, reason),
         })?;
         if !ctx.dry_run {
             warn_about_fallback(&self.group.state(), caller.account, arn);

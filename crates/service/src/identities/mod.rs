@@ -17,10 +17,12 @@ mod admission;
 mod credentials;
 pub(crate) mod fallback;
 mod ids;
+mod lockout;
 mod plan;
 mod reads;
 mod secret_cache;
 mod session;
+pub mod successors;
 mod transaction;
 pub(crate) mod undeclared;
 
@@ -51,9 +53,10 @@ use crate::{ServiceError, Settings};
 pub use credentials::{CredentialError, Credentials, Secret, is_issued_token};
 pub(crate) use credentials::{UnsealedAccessKey, caller_of_root, caller_of_session, caller_of_user};
 pub(crate) use ids::generate_access_key_id;
+pub use lockout::{Lockout, last_managers};
 pub use plan::{
-    AccessKeyPlan, AccountPlan, IdentityFileLocation, IdentityFileStart, IdentityReport, RolePlan, UserPlan,
-    check_identities, declared_resource, open_doubts,
+    AccessKeyPlan, AccountPlan, IdentityFileLocation, IdentityFileStart, IdentityReport, LockoutCheck, RolePlan,
+    UserPlan, check_identities, declared_resource, open_doubts,
 };
 use reads::ABSENT_REVISION;
 pub(crate) use reads::IdentityReads;
@@ -77,6 +80,9 @@ pub enum IdentityError {
     /// An account's own `organization` contradicts the organization.
     #[error("{0}; nothing was changed. Correct the account's `organization`, or the organization")]
     OrganizationConflict(String),
+    /// A start would delete the last manager of a key.
+    #[error(transparent)]
+    Lockout(#[from] Lockout),
     /// This Region is not the identities' home.
     #[error("identities can be changed only in {home}: send the request to a node of that Region")]
     NotHomeRegion {
@@ -184,7 +190,7 @@ impl IdentityManager {
             identity_home: settings.identity_home.clone(),
             is_added_region: settings.is_added_region,
             has_identity_file: settings.has_identity_file,
-            awaits_file: tokio::sync::watch::Sender::new(settings.applies_identity_file),
+            awaits_file: settings.awaits_identity_file.clone(),
             is_admitted: AtomicBool::new(true),
             caught_up_after: tokio::sync::watch::Sender::new(fallback::FIRST_ABSENCE),
             iam_retry_lock: Arc::default(),

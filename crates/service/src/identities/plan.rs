@@ -22,8 +22,9 @@ use keyrum_types::{AccountId, SealedMaterial, UnixMillis};
 use zeroize::Zeroizing;
 
 pub use self::edits::declared_resource;
-pub use self::load::IdentityFileStart;
+pub use self::load::{IdentityFileStart, LockoutCheck};
 pub use self::sources::{IdentityFileLocation, open_doubts};
+use super::successors::successor_id;
 use super::{IdentityError, NewAccessKey};
 use crate::bulk_load::{PROPOSAL_BATCH_SIZE, empty_state};
 use crate::identities::IdentityManager;
@@ -491,7 +492,7 @@ impl IdentityManager {
             };
             let mut keys = planned.access_keys().iter().map(key).collect::<Result<Vec<_>, _>>()?;
             keys.extend(planned.unplanned_keys(existing));
-            Ok(Some(planned.to_identity(existing, keys, |prefix| self.new_unique_id(prefix))))
+            Ok(Some(planned.to_identity(existing, keys, |prefix| self.declared_unique_id(prefix, &name))))
         });
 
         Ok(match (changed.await?, was_absent) {
@@ -499,6 +500,15 @@ impl IdentityManager {
             (true, true) => ApplyOutcome::Created(generated),
             (true, false) => ApplyOutcome::Replaced(generated),
         })
+    }
+
+    /// Returns the unique ID for a user or role that a file creates.
+    fn declared_unique_id(&self, prefix: &str, name: &IdentityName) -> String {
+        match self.group.state().deletion_revision(name) {
+            // Only the IDs of a stack's identities may be hexadecimal, and `R` is no such digit.
+            Some(revision) => successor_id(&self.new_unique_id(&format!("{prefix}R")), revision),
+            None => self.new_unique_id(prefix),
+        }
     }
 
     /// Builds a planned access key. It reuses the existing key if the secret matches, and adds a newly generated secret

@@ -245,7 +245,7 @@ impl<'i> RoleRequest<'i> {
                 Err(NoFallback::Exists) if !state.role_is_declared(account, name) => {
                     format!("because the role {name} is not visible in this Region yet. Try again.")
                 }
-                Err(reason) => explain_unknown_role(name, reason),
+                Err(reason) => explain_unknown_role(state, account, name, reason),
             };
             return Err(StsError::AccessDenied(format!("{} {why}", denied())));
         };
@@ -294,10 +294,16 @@ impl Operations {
         }
 
         let mut state = self.read_for_session(ctx).await?;
-        let fallback = self.identities().role_fallback(ctx, account, name).await?;
+        let mut fallback = self.identities().role_fallback(ctx, account, name).await?;
         // The role may have arrived while the node waited for the identities that it had missed.
         if fallback == Err(NoFallback::Exists) && !state.role_is_declared(account, name) {
             state = self.log().read(ctx).await?;
+        }
+        // A lag must not hide the role that was meant.
+        let newest = ctx.pinned_view.clone().unwrap_or_else(|| self.log().applied_state());
+        if fallback.is_ok() && !input.is_known_upstream && newest.misspelled_role(account, name).is_some() {
+            fallback = Err(NoFallback::Misspelled);
+            state = newest;
         }
 
         // A role that only the other emulator has still gets a session for that emulator's services. If its name does

@@ -8,11 +8,12 @@
 use std::borrow::Cow;
 
 use keyrum_authz::{
-    MalformedPolicy, Policy, PolicyKind, default_policy, format_policy, normalize_policy, replace_principals,
+    MalformedPolicy, NamedPrincipal, Policy, PolicyKind, default_policy, format_policy, normalize_policy,
+    replace_principals,
 };
 use keyrum_types::ArnParts;
 
-use crate::{Enforcement, Feature, GrantPrincipal, GrantTerms, Identity, Key, Role, State, StoredPolicy};
+use crate::{Enforcement, Feature, GrantPrincipal, GrantTerms, Identity, Key, KeyRef, Role, State, StoredPolicy};
 
 impl State {
     /// Returns the unique ID that a write stores for an ARN, or `None` if it stores the ARN.
@@ -77,13 +78,21 @@ impl State {
         }
     }
 
+    /// Returns whether a key's stored policy has a principal with this ARN or unique ID.
+    pub(crate) fn key_policy_names(&self, key: KeyRef, principal: &str) -> bool {
+        let policy = self.key(key).and_then(|key| key.policy.as_ref()?.parsed(PolicyKind::Key));
+        policy.into_iter().flat_map(Policy::named_principals).any(
+            |named| matches!(named, NamedPrincipal::Arn(name) | NamedPrincipal::UniqueId(name) if name == principal),
+        )
+    }
+
     /// Validates a trust policy as the IAM API does, and returns it in the form in which a role stores it.
     ///
     /// It is not normalized, because all Regions share it, and the ARN of an account's root names one partition.
     pub fn store_trust_policy(&self, text: &str, enforcement: Enforcement) -> Result<StoredPolicy, MalformedPolicy> {
         let policy = Policy::parse(text, PolicyKind::Trust)?;
         policy.check_strictly()?;
-        crate::operations::policy::check_principals(self, &policy, enforcement)?;
+        crate::operations::policy::check_principals(self, &policy, |name| self.principal_exists(name, enforcement))?;
         Ok(StoredPolicy::new(self.bind_policy(text)))
     }
 

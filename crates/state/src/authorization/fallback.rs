@@ -78,6 +78,8 @@ pub enum NoFallback {
     AllAccountsEnforced,
     /// Seed files define roles in the account, and none of them mentions this one.
     NotInSeedFiles,
+    /// The name is a [misspelling](State::misspelled_role). Only a new session is rejected for this.
+    Misspelled,
     /// The upstream has the role, and Keyrum only a placeholder.
     NotCopied,
 }

@@ -10,6 +10,7 @@ pub(crate) mod condition_keys;
 pub(crate) mod control_policies;
 pub(crate) mod fallback;
 pub(crate) mod grant_lookup;
+mod misspelling;
 pub(crate) mod resolved_caller;
 pub(crate) mod revisions;
 pub(crate) mod trace;

@@ -80,16 +80,18 @@ fn check_terms(key: &Key, terms: &GrantTerms) -> Result<(), Refusal> {
 
 /// Checks that the grantee and the retiring principal exist. Below the feature level [`Feature::Authorization`],
 /// nothing is checked.
-fn check_principals(call: &Call<'_>, terms: &GrantTerms) -> Result<(), Refusal> {
+fn check_principals(call: &Call<'_>, key: KeyRef, terms: &GrantTerms) -> Result<(), Refusal> {
     let state = call.state;
     if !state.has(Feature::Authorization) {
         return Ok(());
     }
     for principal in [Some(&terms.grantee), terms.retiring.as_ref()].into_iter().flatten() {
-        if let GrantPrincipal::Aws(arn) = principal
-            && !state.principal_exists(arn, state.enforcement_for(call.caller))
-        {
+        let GrantPrincipal::Aws(arn) = principal else { continue };
+        if !state.principal_exists(arn, state.enforcement_for(call.caller)) {
             return Err(Refusal::NoSuchPrincipal { arn: arn.clone() });
+        }
+        if let Some(role) = state.misspelled_principal(call.caller, key, arn) {
+            return Err(Refusal::MisspelledGrantPrincipal { arn: arn.clone(), role: role.name.clone() });
         }
     }
     Ok(())
@@ -122,7 +124,7 @@ fn permit_create<'s>(call: &Call<'s>, key: KeyRef, terms: &GrantTerms) -> Result
 pub(crate) fn create(call: &Call<'_>, key: KeyRef, id: GrantId, terms: &GrantTerms) -> Outcome {
     let target = permit_create(call, key, terms)?;
     check_terms(target.key(), terms)?;
-    check_principals(call, terms)?;
+    check_principals(call, key, terms)?;
     match call.state.effective_state(target.key()) {
         KeyState::Enabled | KeyState::Unavailable | KeyState::Updating => {}
         state @ (KeyState::Disabled

@@ -28,7 +28,15 @@ pub(crate) fn accept(
         check_legacy(state, &caller.arn, target.key, text, bypass_lockout_check)?;
         return Ok(text.to_owned());
     }
-    let policy = parse(state, text, state.enforcement_for(caller))?;
+    let enforcement = state.enforcement_for(caller);
+    let policy = parse(state, text, |principal| state.principal_exists(principal, enforcement))?;
+    for principal in policy.named_principals() {
+        if let NamedPrincipal::Arn(arn) = principal
+            && let Some(role) = state.misspelled_principal(caller, target.key, arn)
+        {
+            return Err(Refusal::MisspelledPolicyPrincipal { arn: arn.clone(), role: role.name.clone() });
+        }
+    }
     if state.has(Feature::StrictKeyPolicies) && !caller.conditions.contains_key(SEED_FILE) {
         policy.check_strictly().map_err(Refusal::MalformedPolicy)?;
         if state.has(Feature::ExactPolicySpelling) {
@@ -47,7 +55,11 @@ pub(crate) fn accept_seeded(state: &State, key: KeyRef, text: &str) -> Result<St
     // Only the lockout safety check needs a caller.
     let (no_caller, bypass_lockout_check) = ("", true);
     if state.has(Feature::Authorization) {
-        drop(parse(state, text, Enforcement::SeedFile)?)
+        // If only one of two deleted principals returns, the policy that is bound to it still names the other.
+        let is_kept = |principal: &str| state.has(Feature::KeptPrincipals) && state.key_policy_names(key, principal);
+        drop(parse(state, text, |principal| {
+            state.principal_exists(principal, Enforcement::SeedFile) || is_kept(principal)
+        })?)
     } else {
         check_legacy(state, no_caller, key, text, bypass_lockout_check)?
     }
@@ -71,8 +83,8 @@ fn stored_text(state: &State, text: &str) -> String {
     }
 }
 
-/// Parses a key policy, and checks that its principals exist.
-fn parse(state: &State, text: &str, enforcement: Enforcement) -> Result<Policy, Refusal> {
+/// Parses a key policy, and checks its principals.
+fn parse(state: &State, text: &str, may_name: impl Fn(&str) -> bool) -> Result<Policy, Refusal> {
     check_size(state, text)?;
     let parsed = if state.has(Feature::EmptyPrincipalLists) {
         Policy::parse(text, PolicyKind::Key)
@@ -93,18 +105,18 @@ fn parse(state: &State, text: &str, enforcement: Enforcement) -> Result<Policy, 
     if state.has(Feature::KeyPolicyConditionCheck) && policy.has_identity_only_condition() {
         return Err(Refusal::MalformedPolicy(MalformedPolicy::IdentityOnlyCondition));
     }
-    check_principals(state, &policy, enforcement).map_err(Refusal::MalformedPolicy)?;
+    check_principals(state, &policy, may_name).map_err(Refusal::MalformedPolicy)?;
     Ok(policy)
 }
 
-/// Checks that a policy's principals exist.
+/// Checks a policy's principals. `may_name` decides about each ARN or unique ID of a user, role or session.
 pub(crate) fn check_principals(
     state: &State,
     policy: &Policy,
-    enforcement: Enforcement,
+    may_name: impl Fn(&str) -> bool,
 ) -> Result<(), MalformedPolicy> {
     let exists = |principal: &NamedPrincipal| match principal {
-        NamedPrincipal::Arn(name) | NamedPrincipal::UniqueId(name) => state.principal_exists(name, enforcement),
+        NamedPrincipal::Arn(name) | NamedPrincipal::UniqueId(name) => may_name(name),
         NamedPrincipal::Root { partition, .. } => state.allows_partition(partition),
         NamedPrincipal::Anyone
         | NamedPrincipal::Account(_)

@@ -138,10 +138,14 @@ pub enum Feature {
     ServiceLinkedPaths,
     /// An IAM request cannot delete a role that an earlier entry has added to an instance profile.
     RolesStayInProfiles,
+    /// A key policy or grant cannot add a role that is one letter away from an existing one, and does not exist itself.
+    MisspelledRoles,
+    /// A seed file's key policy may keep a deleted principal that the stored policy names.
+    KeptPrincipals,
 }
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 20;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 21;
 
 /// Fails the build if a rule has a level that no Region could reach.
 const fn supported(level: u32) -> u32 {
@@ -212,6 +216,7 @@ impl Feature {
             | Self::StoredServiceNames
             | Self::ServiceLinkedPaths
             | Self::RolesStayInProfiles => const { supported(20) },
+            Self::MisspelledRoles | Self::KeptPrincipals => const { supported(21) },
         }
     }
 

@@ -89,11 +89,18 @@ impl AmbiguousName {
 const ROLES_PREFIX: &str = "note:roles:";
 
 impl StackResource {
-    /// Returns the entries for an account in which the seed files define roles, and mention these other ones.
-    pub fn role_entries<'n>(account: AccountId, mentioned: impl IntoIterator<Item = &'n str>) -> Vec<Self> {
-        let of_roles = mentioned.into_iter().map(|name| format!("{ROLES_PREFIX}{account}:{name}"));
-        let names = std::iter::once(format!("{ROLES_PREFIX}{account}")).chain(of_roles);
-        names.map(|arn| Self { arn, ..Self::default() }).collect()
+    /// Returns the entries for the roles of an account that the seed files only mention, and for whether they define
+    /// other ones.
+    pub fn role_entries<'n>(
+        account: AccountId,
+        defines_roles: bool,
+        mentioned: impl IntoIterator<Item = &'n str>,
+    ) -> Vec<Self> {
+        let mut names = Vec::from_iter(mentioned.into_iter().map(|name| format!("{ROLES_PREFIX}{account}:{name}")));
+        if defines_roles {
+            names.push(format!("{ROLES_PREFIX}{account}"));
+        }
+        names.into_iter().map(|arn| Self { arn, ..Self::default() }).collect()
     }
 
     /// Returns the account of one of the [`role_entries`](Self::role_entries), or `None` for any other entry.
@@ -151,8 +158,17 @@ impl Stacks {
 
     /// Returns whether the seed files define roles in an account, and do not mention another one of this name.
     pub(crate) fn omits_role(&self, account: AccountId, name: &str) -> bool {
-        let of_account = format!("{ROLES_PREFIX}{account}");
-        self.get(&of_account).is_some() && self.get(&format!("{of_account}:{name}")).is_none()
+        self.defines_roles_in(account) && !self.mentions_role(account, name)
+    }
+
+    /// Returns whether the seed files define the roles of an account.
+    pub fn defines_roles_in(&self, account: AccountId) -> bool {
+        self.get(&format!("{ROLES_PREFIX}{account}")).is_some()
+    }
+
+    /// Returns whether the seed files mention a role that they do not define.
+    pub(crate) fn mentions_role(&self, account: AccountId, name: &str) -> bool {
+        self.get(&format!("{ROLES_PREFIX}{account}:{name}")).is_some()
     }
 
     /// Returns the logical ID of the resource with an ARN.

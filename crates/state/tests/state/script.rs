@@ -412,6 +412,7 @@ impl Script {
                 | Command::SeedKey(_)
                 | Command::SeedKeySettings(_)
                 | Command::PutIdentity(_)
+                | Command::ChangeIdentities(_)
                 | Command::DeleteIdentity(_)
                 | Command::ShareIdentities(_)
                 | Command::AnnounceDomainKey(_)

@@ -12,6 +12,7 @@ const COLOURS: [(u8, &[&str]); 3] = [
         31,
         &[
             "FAILED",
+            "diverged",
             "FAIL",
             "HANG",
             "DUPLICATE",

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, Reconciler};
 use crate::Failure;
+use crate::recovery::consistency::{Difference, RECONCILE_ANY};
 
 /// The maximum number of identities that one log entry merges. Each identity can have tens of kilobytes of policies.
 const MERGE_BATCH: usize = 32;
@@ -123,9 +124,9 @@ impl Reconciler {
         Ok(self.persistent_findings(find).await?.0)
     }
 
-    /// Returns a message if the home Region rejects changes to identities because of a log loss. `first` is the cluster's
+    /// Returns a difference if the home Region rejects changes to identities because of a log loss. `first` is the cluster's
     /// first Region.
-    pub(crate) async fn frozen_iam_writes(&self, first: &Region) -> Result<Option<String>, Failure> {
+    pub(in crate::recovery) async fn frozen_iam_writes(&self, first: &Region) -> Result<Option<Difference>, Failure> {
         let views = self.identity_versions().await?;
         let home = current_home(&views, &self.removed).unwrap_or(first);
         let Some(view) = views.get(home).filter(|view| !view.unreconciled.is_empty()) else {
@@ -133,17 +134,20 @@ impl Reconciler {
         };
         let region: RegionView = self.request(home, &RecoveryRequest::Region).await?;
         let others = super::abridge(view.unreconciled.iter().map(Region::to_string));
-        Ok(Feature::SingleIdentityHistory.applies_at(region.level).then(|| {
-            format!(
+        Ok(Feature::SingleIdentityHistory.applies_at(region.level).then(|| Difference {
+            text: format!(
                 "IAM writes are frozen, so no access can be granted or revoked: {home} has lost part of its log, and has \
-                 not compared its identities with {others}. Run `keyrum cluster reconcile {home}`, or remove a lost \
-                 Region with `keyrum cluster remove-region REGION --lost`"
-            )
+                 not compared its identities with {others}"
+            ),
+            advice: Some(format!(
+                "Run `keyrum cluster reconcile {home}`, or remove a lost Region with `keyrum cluster remove-region REGION \
+                 --lost`"
+            )),
         }))
     }
 
     /// Returns a description of each Region whose identities differ from those of their home.
-    pub async fn identity_differences(&self) -> Result<Vec<String>, Failure> {
+    pub(in crate::recovery) async fn identity_differences(&self) -> Result<Vec<Difference>, Failure> {
         let reachable_home =
             |views: &IdentityViews| current_home(views, &self.removed).filter(|home| views.contains_key(home)).cloned();
         // A finding pairs a Region with an identity that differs from the home's, or with `None` if the Region has the
@@ -180,15 +184,14 @@ impl Reconciler {
             by_region.entry(region).or_default().push(name);
         }
         let describe = |(region, names): (Region, Vec<String>)| {
-            let hint = if views[&home].sending_to.contains(&region) {
-                format!("Changes from {home} are waiting for delivery")
-            } else {
-                "Run `keyrum cluster reconcile REGION` with the Region that lost data".to_owned()
-            };
-            format!(
-                "the identities of {region} differ from those of {home}, so revoked access may still work: {}. {hint}",
+            let text = format!(
+                "the identities of {region} differ from those of {home}, so revoked access may still work: {}",
                 super::abridge(names.into_iter())
-            )
+            );
+            if views[&home].sending_to.contains(&region) {
+                return format!("{text}. Changes from {home} are waiting for delivery").into();
+            }
+            Difference { text, advice: Some(RECONCILE_ANY.to_owned()) }
         };
         Ok(by_region.into_iter().map(describe).collect())
     }

@@ -11,7 +11,7 @@ use keyrum_runtime::World;
 use keyrum_terminal::output;
 use tokio::time::Instant;
 
-use super::problems::describe_problems;
+use super::problems::{describe_broken_channels, describe_problems};
 use crate::{Failure, watch};
 
 /// The maximum line width, which fits a standard terminal.
@@ -24,7 +24,7 @@ pub(super) async fn watch(controller: &Controller) -> Result<(), Failure> {
     let mut previous = AppliedSample::default();
     let render = async || {
         let reports = controller.status().await?.nodes;
-        let problems = describe_problems(&reports, World::real().clock.now());
+        let problems = describe_problems(&reports, World::real().clock.now()) + &describe_broken_channels(&reports);
         let current = AppliedSample::from_reports(&reports);
         let text = format!("{}{}", table(&reports, &previous, &current), wrap_lines(&problems));
         previous = current;

@@ -23,7 +23,9 @@ fn describe_backlog(region: &Region, channel: &ChannelStatus) -> String {
         let age = humantime::format_duration(Duration::from_secs(ms / 1000));
         text.push_str(&format!(", the oldest message for {age}"));
     }
-    if let Some(error) = &channel.last_error {
+    if channel.broken.is_some() {
+        text.push_str(": the Regions have diverged");
+    } else if let Some(error) = &channel.last_error {
         text.push_str(&format!(": {error}"));
     }
     text + "\n"
@@ -82,7 +84,7 @@ fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
 /// Describes missing links within a Region, outdated feature levels, undelivered messages between Regions, and Regions in
 /// which no node responds.
 fn describe_region_problems(reports: &[NodeReport]) -> String {
-    let (mut text, mut seen_broken_channels) = (String::new(), BTreeSet::new());
+    let mut text = String::new();
     let regions: BTreeSet<Region> = reports.iter().map(|report| report.node.region.clone()).collect();
     for region in &regions {
         // A node that is not ready has its own line.
@@ -100,16 +102,21 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
             if channel.waiting > 0 {
                 text.push_str(&describe_backlog(region, channel));
             }
-            // Both Regions report the same reason, so print it once.
-            if let Some(reason) = channel.broken.as_ref().filter(|why| seen_broken_channels.insert(*why)) {
-                text.push_str(&format!("{region} and {}: {reason}\n", channel.to));
-            }
         }
         if leader.is_none() {
             text.push_str(&format!("{region}: no node responds\n"));
         }
     }
     text
+}
+
+/// Describes the Regions that the leaders have found diverged, for a view that cannot wait for a comparison.
+pub(super) fn describe_broken_channels(reports: &[NodeReport]) -> String {
+    let regions = BTreeSet::from_iter(reports.iter().map(|report| &report.node.region));
+    let leaders = regions.into_iter().filter_map(|region| best_informed(statuses_in(reports, region)));
+    // Both Regions report the same reason.
+    let reasons = leaders.flat_map(|leader| &leader.channels).filter_map(|channel| channel.broken.as_ref());
+    BTreeSet::from_iter(reasons).into_iter().map(|reason| format!("{reason}\n")).collect()
 }
 
 /// Returns a line about a Region's feature level, if the binary of one of its nodes supports a higher one.

@@ -11,10 +11,8 @@ use keyrum_terminal::output;
 
 use super::problems::{describe_membership, describe_problems};
 use super::{live_status, readiness};
-use crate::{Failure, cli, selection};
+use crate::{Failure, cli, comparison, selection};
 
-/// How long the comparison of the Regions may take without `--check`.
-const COMPARISON_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the comparison of the Regions may take with `--check`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the probe may take before the command says what it is waiting for.
@@ -42,8 +40,8 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
     let ready = readiness::check(&reports);
     // Compare the Regions if the result is used: for a check that has passed so far, or for the text output.
     let region_differences = match (check && ready.is_ok(), output::is_json()) {
-        (true, _) => compare_regions(&controller, &reports, CHECK_TIMEOUT).await,
-        (false, false) => compare_regions(&controller, &reports, COMPARISON_TIMEOUT).await,
+        (true, _) => comparison::compare(&controller, &reports, CHECK_TIMEOUT).await.problems,
+        (false, false) => comparison::compare(&controller, &reports, comparison::TIMEOUT).await.problems,
         (false, true) => Vec::new(),
     };
     if !output::is_json() {
@@ -78,16 +76,6 @@ async fn probe(controller: &Controller) -> Result<(), Failure> {
     } else {
         Err(format!("the check failed: {}", report.problems.join("\n")).into())
     }
-}
-
-/// Returns the differences between the Regions. A comparison that fails or times out is reported as a difference.
-async fn compare_regions(controller: &Controller, reports: &[NodeReport], timeout: Duration) -> Vec<String> {
-    let cause = match tokio::time::timeout(timeout, controller.consistency(reports)).await {
-        Ok(Ok(report)) => return report.problems,
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("that takes over {} s", timeout.as_secs()),
-    };
-    vec![format!("the Regions were not compared with each other: {cause}")]
 }
 
 const HEADINGS: [&str; 13] = [

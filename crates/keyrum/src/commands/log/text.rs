@@ -62,13 +62,15 @@ pub(super) fn describe(entry: &RegionEntry) -> String {
 
 /// Describes which log entries of a Region were searched, and which may be missing. The searched range is from
 /// `coverage.begins` up to and including `coverage.through`.
-pub(super) fn describe_coverage(coverage: &Coverage) -> String {
+pub(super) fn describe_coverage(coverage: &Coverage, is_diverged: bool) -> String {
     if let Some(error) = &coverage.error {
         return format!("the history is unavailable: {error}");
     }
 
     let mut parts = Vec::new();
-    if coverage.is_complete() && coverage.has_quorum {
+    if is_diverged {
+        parts.push("the history lacks the writes that the Region has lost".to_owned());
+    } else if coverage.is_complete() && coverage.has_quorum {
         parts.push("the history is complete".to_owned());
     }
     if coverage.begins > 1 {

@@ -33,6 +33,7 @@ impl Plan {
     pub(super) fn read(args: &cli::Up) -> Result<Self, Failure> {
         let mut settings = args.deployment.to_toml();
         settings.extend(args.port.map(|port| format!("port = {port}\n")));
+        settings.extend(args.require_waits.map(|is_on| format!("require_waits = {is_on}\n")));
         match &args.config {
             Some(file) => Self::from_file(args, file, &settings),
             None => Self::from_flags(args, &settings),

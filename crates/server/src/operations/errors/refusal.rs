@@ -18,6 +18,17 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
         Refusal::NoSuchPrincipal { arn } => {
             invalid_arn(format!("ARN does not refer to a valid principal: {arn}"))
         }
+        // Deviation: AWS rejects these too, and its message ends before the hint.
+        Refusal::MisspelledGrantPrincipal { arn, role } => {
+            invalid_arn(format!("ARN does not refer to a valid principal: {arn}. Did you mean the role {role}?"))
+        }
+        Refusal::MisspelledPolicyPrincipal { arn, role } => ApiError::client(
+            "MalformedPolicyDocumentException",
+            format!(
+                "{} {arn} does not exist. Did you mean the role {role}?",
+                keyrum_authz::MalformedPolicy::InvalidPrincipals
+            ),
+        ),
         Refusal::NoSuchKey { key } => {
             not_found(format!("Key '{}' does not exist", context.key_arn(&key)))
         }

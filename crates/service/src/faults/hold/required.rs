@@ -1,4 +1,4 @@
-//! The required waits of `keyrum dev`, with which code that forgets to wait for a key always fails.
+//! The required waits of a test cluster, with which code that forgets to wait for a key always fails.
 //!
 //! They turn on the [`TransientHold`](super::TransientHold), and extend it to on-demand rotations. Only the application
 //! should sit through these waits, so the cluster skips them while it loads its seed files and runs its init scripts,
@@ -16,8 +16,8 @@ use crate::ServiceError;
 use crate::faults::FaultEffects;
 use crate::request::call_trace::transient_key_of;
 
-/// Records which waits have been cut short. Any node may receive the message that a wait delays, so all nodes of the
-/// cluster share one record through their clones.
+/// Records which waits have been cut short. Any node may receive the message that a wait delays, so the nodes of
+/// one process share one record through their clones, and `settle` visits every node.
 #[derive(Debug, Clone, Default)]
 pub struct RequiredWaits {
     skipped: watch::Sender<Skipped>,
@@ -96,7 +96,7 @@ impl FaultEffects {
 fn log_failure(operation: &str, key: KeyRef, state: KeyState) {
     tracing::warn!(
         "{operation} failed because {} is still {state}, as it would be on AWS. Poll DescribeKey until the key is \
-         Enabled, run `keyrum test settle`, or pass --require-waits=false (KEYRUM_REQUIRE_WAITS=0). This is logged once",
+         Enabled, run `keyrum test settle`, or start the cluster with --require-waits=false. This is logged once",
         key.id
     );
 }

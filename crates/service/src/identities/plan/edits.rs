@@ -183,7 +183,8 @@ impl IdentityManager {
             }
         }
 
-        let wanted = edit.planned.to_identity(existing, keys, |prefix| self.new_unique_id(prefix));
+        let wanted =
+            edit.planned.to_identity(existing, keys, |prefix| self.declared_unique_id(prefix, &edit.planned.name()));
         Ok(match existing {
             Some(existing) => with_edits(state, existing.clone(), wanted, &edit.edits),
             None => wanted,

@@ -9,8 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use keyrum_state::{Command, Feature, Identity, IdentityName, Organization, Refusal, State, apply_command, command};
+use keyrum_consensus::ManagerQuery;
+use keyrum_state::{
+    Command, Feature, Identity, IdentityName, Organization, Refusal, Role, State, StoredPolicy, apply_command, command,
+};
 use keyrum_types::UnixMillis;
+use serde::{Deserialize, Serialize};
 
 use super::edits::{DISABLED, IdentityEdit, KEY_PREFIX, TRUST, declared_resource, key_resource, takes_key};
 use super::sources::{
@@ -24,7 +28,8 @@ use super::{
 use crate::baseline::{Baseline, DEFINITION, Definition, UpdateScope};
 use crate::bulk_load::PROPOSAL_BATCH_SIZE;
 use crate::identities::ids::is_generated_access_key_id;
-use crate::identities::{IdentityError, IdentityManager, access_keys_of};
+use crate::identities::successors::{Rebound, rebind};
+use crate::identities::{IdentityError, IdentityManager, Lockout, access_keys_of};
 use crate::request::policy_errors::PolicyTexts;
 
 /// Who starts with an identity file.
@@ -35,6 +40,24 @@ pub struct IdentityFileStart<'a> {
     pub node: Option<&'a str>,
     /// Whether to apply the file's edits, and not only create what is new.
     pub applies_edits: bool,
+    /// Whether every key must keep a manager.
+    pub lockout_check: LockoutCheck,
+}
+
+/// Whether a start checks that every key keeps a principal who can manage it.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LockoutCheck {
+    /// It does not, as with `--update-stacks`.
+    Off,
+    /// It does, together with the changes that the seed files are about to make.
+    With(ManagerQuery),
+}
+
+impl Default for LockoutCheck {
+    fn default() -> Self {
+        Self::With(ManagerQuery::default())
+    }
 }
 
 /// The changes that the edits of a file cause, in their order.
@@ -61,14 +84,15 @@ impl IdentityManager {
         let all = in_creation_order(plan, organization);
         let source = start.file.source(start.node.is_some());
         let mut defined = self.definitions(&all, &source);
-        let (mut of_node, is_current) = node_baseline(&state, start.node, &start.file, &defined);
+        let (mut of_node, is_current) = node_baseline(&state, start, &defined);
         let scope = if start.applies_edits && is_current { UpdateScope::Edits } else { UpdateScope::Nothing };
         defined.extend(keys_of_unknown_source(&state, &all, &defined));
         defined.extend([started_with(&source)]);
         let mut baseline = Baseline::read(&state, defined, [source.clone()].into(), scope);
         take_over_moved_files(&mut baseline, &all, &source);
 
-        let mut notes = Vec::new();
+        let postponement = self.keep_last_managers(&state, start, &mut baseline).await?;
+        let mut notes = Vec::from_iter(postponement.clone());
         let changes = match self.find_changes(&state, &all, &mut baseline, &mut notes) {
             // The cluster must start, or it could never be reconciled.
             Err(IdentityError::PlanRejected(refusal @ Refusal::NotReconciled { .. })) => {
@@ -82,10 +106,16 @@ impl IdentityManager {
         self.find_doubts(&state, &all, &mut baseline)?;
         of_node.begin(&self.log, &[]).await?;
         let mut report = self.apply_changes(&changes, &mut baseline).await?;
+        if scope == UpdateScope::Edits && !state.awaits_reconciliation() {
+            self.rebind_trust_policies(&all, &mut report).await?;
+        }
         report.follow_with(self.apply_identities(plan, organization, false).await?);
         self.bind_edited_trust_policies(&changes).await?;
         baseline.finish(&self.log).await?;
-        of_node.finish(&self.log).await?;
+        // A standalone node applies edits again at its next start only while its copy is unfinished.
+        if postponement.is_none() {
+            of_node.finish(&self.log).await?;
+        }
 
         let state = self.log.latest_identities().await?;
         self.awaits_file.send_replace(false);
@@ -124,6 +154,72 @@ impl IdentityManager {
         report.follow_with(rest);
         baseline.finish(&self.log).await?;
         Ok(report)
+    }
+
+    /// Fails if the removed users and roles include the last manager of a key. A standalone node must serve, so it keeps
+    /// them all instead, and returns a note. So does any start if a Region does not show its keys.
+    async fn keep_last_managers(
+        &self,
+        state: &State,
+        start: &IdentityFileStart<'_>,
+        baseline: &mut Baseline,
+    ) -> Result<Option<String>, IdentityError> {
+        let LockoutCheck::With(of_seeds) = &start.lockout_check else {
+            return Ok(None);
+        };
+        let mut removed = removed_identities(state, baseline);
+        removed.retain(|name| matches!(name, IdentityName::User(..) | IdentityName::Role(..)));
+        if removed.is_empty() {
+            return Ok(None);
+        }
+
+        let query = ManagerQuery { removed: [&removed[..], &of_seeds.removed].concat(), ..of_seeds.clone() };
+        let reason = match self.last_managers_anywhere(&query).await {
+            Ok(managers) => match Lockout::first_of(managers) {
+                None => return Ok(None),
+                Some(lockout) if start.node.is_none() => return Err(lockout.into()),
+                Some(Lockout { manager, key }) => format!("without {manager} nobody could manage the key {key}"),
+            },
+            Err(region) => format!("{region} does not respond, and may have a key that nobody else can manage"),
+        };
+        for name in &removed {
+            baseline.postpone(&declared_resource(name));
+        }
+        Ok(Some(format!(
+            "deleted no user or role, but only their access keys, because {reason}; the next start tries again"
+        )))
+    }
+
+    /// Binds the file's trust policies to the users and roles that have returned.
+    async fn rebind_trust_policies(
+        &self,
+        all: &[PlannedIdentity<'_>],
+        report: &mut IdentityReport,
+    ) -> Result<(), IdentityError> {
+        let state = self.log.latest_identities().await?;
+        for planned in all {
+            let PlannedIdentity::Role(account, plan) = planned else { continue };
+            let rebound = |role: &Role| {
+                if role.trust.text() == plan.trust {
+                    return None;
+                }
+                let Rebound { text, .. } = rebind(&state, role.trust.text(), &plan.trust, &BTreeSet::new())?;
+                Some(Identity::Role(Role { trust: StoredPolicy::new(text), ..role.clone() }))
+            };
+            if state.role(*account, &plan.name).and_then(rebound).is_none() {
+                continue;
+            }
+
+            let name = planned.name();
+            let changed = self.change_identity(&name, |existing| match existing {
+                Some(Identity::Role(role)) => Ok(rebound(role)),
+                _ => Ok(None),
+            });
+            if changed.await? && !report.changed().contains(&name) {
+                report.replaced.push(name);
+            }
+        }
+        Ok(())
     }
 
     /// Puts each identity in doubt whose permissions differ from the file, and may have since before its baseline.
@@ -307,6 +403,15 @@ fn remember_revoked_keys(state: &State, baseline: &mut Baseline) {
     }
 }
 
+/// Returns the identities that have left the file, if this start applies that.
+fn removed_identities(state: &State, baseline: &Baseline) -> Vec<IdentityName> {
+    let is_removed = |name: &IdentityName| {
+        let resource = declared_resource(name);
+        baseline.is_undefined(&resource) && baseline.edits(&resource).has(DEFINITION)
+    };
+    state.identities().map(|record| record.identity.name()).filter(is_removed).collect()
+}
+
 /// Adds the access keys and identities that were removed from the file to `changes`, and takes them out of `trial`.
 fn find_removals(
     trial: &mut State,
@@ -316,14 +421,8 @@ fn find_removals(
 ) -> Result<(), IdentityError> {
     let state = trial.clone();
     remember_revoked_keys(&state, baseline);
-    let mut removed = Vec::new();
     for identity in state.identities().map(|record| &record.identity) {
         let name = identity.name();
-        let resource = declared_resource(&name);
-        if baseline.is_undefined(&resource) && baseline.edits(&resource).has(DEFINITION) {
-            removed.push(name.clone());
-        }
-
         let is_taken = |id: &str| state.access_key(id).is_some() && takes_key(id, &name, baseline);
         let taken = Vec::from_iter(identity.access_keys().iter().map(|key| &key.id).filter(|id| is_taken(id)));
         if !taken.is_empty() {
@@ -335,6 +434,7 @@ fn find_removals(
     }
 
     // An account can be deleted only after its users and roles.
+    let mut removed = removed_identities(&state, baseline);
     removed.sort_by_key(|name| matches!(name, IdentityName::Account(_)));
     for name in removed {
         let delete = command::DeleteIdentity { name: name.clone(), expected: None }.into();

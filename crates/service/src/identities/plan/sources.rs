@@ -11,8 +11,8 @@ use std::path::Path;
 use keyrum_state::{Identity, State};
 use serde::{Deserialize, Serialize};
 
-use super::PlannedIdentity;
 use super::edits::{ACTIVE, DECLARED_PREFIX, KEY_PREFIX, declared_resource, key_resource};
+use super::{IdentityFileStart, PlannedIdentity};
 use crate::baseline::{Baseline, DEFINITION, Definition, UpdateScope};
 use crate::identities::{IdentityError, IdentityManager};
 
@@ -137,11 +137,10 @@ pub(super) fn take_over_moved_files(baseline: &mut Baseline, all: &[PlannedIdent
 /// Returns the baseline of a standalone node's copy of the file, and whether that copy may have edits.
 pub(super) fn node_baseline(
     state: &State,
-    node: Option<&str>,
-    file: &IdentityFileLocation,
+    start: &IdentityFileStart<'_>,
     defined: &BTreeMap<String, Definition>,
 ) -> (Baseline, bool) {
-    let Some(node) = node else {
+    let Some(node) = start.node else {
         return (stored_baseline(state), true);
     };
     let resource = format!("identities file of node {node}");
@@ -149,10 +148,11 @@ pub(super) fn node_baseline(
     for (name, definition) in defined {
         contents.include(name, definition);
     }
-    let mut copy = Definition::new(&file.copy_source());
+    let mut copy = Definition::new(&start.file.copy_source());
     copy.include(FILE, &contents);
 
-    let baseline = Baseline::read(state, [(resource.clone(), copy)].into(), BTreeSet::new(), UpdateScope::Edits);
+    let scope = if start.applies_edits { UpdateScope::Edits } else { UpdateScope::Nothing };
+    let baseline = Baseline::read(state, [(resource.clone(), copy)].into(), BTreeSet::new(), scope);
     let has_changed = baseline.edits(&resource).has(FILE);
     (baseline, has_changed)
 }

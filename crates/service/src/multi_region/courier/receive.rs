@@ -6,7 +6,9 @@
 
 use std::sync::{Arc, Weak};
 
-use keyrum_consensus::{Delivery, DeliveryProgress, IdentityProgress, ReadError, ReadMode, Receipt, Receiver};
+use keyrum_consensus::{
+    Delivery, DeliveryProgress, IdentityProgress, LastManagers, ManagerQuery, ReadError, ReadMode, Receipt, Receiver,
+};
 use keyrum_runtime::BoxFuture;
 use keyrum_state::{Channel, Command, FEATURE_LEVEL_SUPPORTED, Feature, Message, Refusal, command, decide};
 use keyrum_types::{CodeProbe, Mechanism, Region, SealedMaterial};
@@ -53,6 +55,13 @@ impl Receiver for DeliveryReceiver {
         Box::pin(async move {
             let inner = self.0.upgrade().ok_or("the node has shut down")?;
             inner.operations.identities.identity_progress(&to).await
+        })
+    }
+
+    fn last_managers(self: Arc<Self>, query: ManagerQuery) -> BoxFuture<'static, Result<LastManagers, String>> {
+        Box::pin(async move {
+            let inner = self.0.upgrade().ok_or("the node has shut down")?;
+            inner.operations.identities.last_managers_here(query).await
         })
     }
 

@@ -1,7 +1,8 @@
 //! Tests what a start applies from an edited identity file.
 
-use keyrum_service::{IdentityFileLocation, IdentityFileStart, open_doubts};
-use keyrum_state::{ControlPolicy, User};
+use keyrum_service::{IdentityFileLocation, IdentityFileStart, LockoutCheck, open_doubts};
+use keyrum_state::command::SeedKeySettings;
+use keyrum_state::{ControlPolicy, KeyRef, User};
 
 use super::*;
 
@@ -15,13 +16,13 @@ fn location(path: &str) -> IdentityFileLocation {
 }
 
 fn with(path: &str) -> IdentityFileStart<'static> {
-    IdentityFileStart { file: location(path), node: None, applies_edits: true }
+    IdentityFileStart { file: location(path), node: None, applies_edits: true, lockout_check: LockoutCheck::default() }
 }
 
 /// Returns the start of a standalone node, whose host has the node's name.
 fn on(node: &str) -> IdentityFileStart<'_> {
     let file = IdentityFileLocation { host: node.to_owned(), ..location(FILE) };
-    IdentityFileStart { file, node: Some(node), applies_edits: true }
+    IdentityFileStart { file, node: Some(node), ..with(FILE) }
 }
 
 impl Fixture {
@@ -273,12 +274,15 @@ async fn a_stale_copy_is_no_edit() {
     fixture.shutdown().await;
 }
 
-/// Catches a standalone node that accepts a removed access key until it has applied its file.
+/// Catches a standalone node that is ready, or accepts a removed access key, before it has applied its file.
 #[tokio::test(start_paused = true)]
 async fn requests_wait_for_a_nodes_file() {
-    let fixture = Fixture::with([5; 32], Settings { applies_identity_file: true, ..Settings::default() }).await;
+    let awaits_identity_file = tokio::sync::watch::Sender::new(true);
+    let fixture = Fixture::with([5; 32], Settings { awaits_identity_file, ..Settings::default() }).await;
     let identities = fixture.service.identities();
-    assert!(identities.delays_requests());
+    let admission = keyrum_runtime::spawn(identities.start_admission());
+    assert!(identities.wait_until_admitted().await.is_err_and(|reason| reason.contains("identity file")));
+    assert!(!identities.is_admitted() && fixture.service.group().not_ready().is_some());
 
     let request = async {
         identities.wait_until_admitted().await.unwrap();
@@ -286,7 +290,40 @@ async fn requests_wait_for_a_nodes_file() {
     };
     let plan = plan();
     assert_eq!(tokio::join!(request, fixture.start(&plan, with(FILE))).0, Some(true));
-    assert!(!identities.delays_requests());
+    admission.await.unwrap();
+    assert_eq!(fixture.service.group().not_ready(), None);
+    fixture.shutdown().await;
+}
+
+/// Catches a standalone node that deletes the last manager of a key, keeps that user's access key, or forgets the removal.
+#[tokio::test(start_paused = true)]
+async fn a_node_postpones_the_removal_of_a_last_manager() {
+    let fixture = Fixture::new().await;
+    let mut plan = plan();
+    fixture.start(&plan, on("a")).await;
+
+    let caller = Caller::root(fixture.service.region(), account());
+    let context = RequestContext { caller, ..crate::last_use::request(0) };
+    let id = fixture.service.create_key(&context, CreateKeyInput::default()).await.unwrap().key_id;
+    let key = KeyRef { account: account(), id };
+    let give_to = async |principal: &str| {
+        let policy = format!(
+            r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"arn:aws:iam::{}:{principal}"}},"Action":"kms:*","Resource":"*"}}}}"#,
+            account()
+        );
+        let settings = SeedKeySettings { policy: Some(policy), ..SeedKeySettings::unchanged(key, false) };
+        fixture.service.seed_key_settings(settings).await.unwrap();
+    };
+    give_to("user/ada").await;
+
+    plan[0].users.remove(0);
+    let report = fixture.start(&plan, on("a")).await;
+    assert!(report.notes.concat().contains("nobody could manage"), "{:?}", report.notes);
+    assert!(fixture.user("ada").is_some() && fixture.is_active(ADA).is_none());
+
+    give_to("root").await;
+    fixture.start(&plan, on("a")).await;
+    assert_eq!(fixture.user("ada"), None);
     fixture.shutdown().await;
 }
 

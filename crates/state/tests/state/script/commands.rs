@@ -174,6 +174,11 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                 expected: line.option("expect").map(|text| text.parse().unwrap()),
             })
         }
+        "ChangeIdentities" => {
+            let option = |name: &str| line.option(name).map(str::to_owned);
+            let put = Some(identities::parse_identity(&line.words, &option, line.tags()));
+            Command::ChangeIdentities(command::ChangeIdentities { based_on: Vec::new(), delete: None, put })
+        }
         "DeleteIdentity" => Command::DeleteIdentity(command::DeleteIdentity {
             name: identities::parse_name(&line.words),
             expected: line.option("expect").map(|text| text.parse().unwrap()),

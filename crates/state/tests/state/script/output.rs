@@ -520,6 +520,8 @@ variant_names!(
         TooManyTags,
         PolicyTooLong,
         PolicyTooLarge,
+        MisspelledPolicyPrincipal,
+        MisspelledGrantPrincipal,
         MalformedPolicy,
         ClockUnconfirmed,
         FeatureLevelNotHigher,
