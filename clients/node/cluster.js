@@ -1,6 +1,9 @@
 /** The `Cluster` class, through which tests control Keyrum. */
 'use strict';
 
+// Every entry point loads this module first.
+require('./runtime.js').requireNode();
+
 const { execFile } = process.getBuiltinModule('node:child_process');
 const path = process.getBuiltinModule('node:path');
 const { performance } = process.getBuiltinModule('node:perf_hooks');

@@ -3,7 +3,9 @@ declare const _exports: {
     expireSessions: typeof expireSessions;
 };
 export = _exports;
-export type Provider = (options?: object) => Promise<any>;
+export type Provider = ((options?: object) => Promise<any>) & {
+    invalidate?: (rejected: object) => void;
+};
 /** Makes the clients that have assumed a role assume it again before their next request. */
 declare function expireSessions(): void;
 /**

@@ -5,7 +5,7 @@ const { selectedIdentity, selectedProvider } = require('./identity.js');
 const { issuedPath, kmsEndpoint } = require('./role-url.js');
 const { Roles } = require('./roles.js');
 
-/** @typedef {(options?: object) => Promise<any>} Provider */
+/** @typedef {((options?: object) => Promise<any>) & { invalidate?: (rejected: object) => void }} Provider */
 
 /** Counts the starts, resets and restores, each of which invalidates the sessions that STS has issued. */
 let generation = 0;
@@ -28,8 +28,13 @@ function adjustCredentials(config, destination) {
   let assigned = value;
   const original = () => get?.call(config) ?? assigned;
   const own = renewing((options) => original()(options));
-  /** @type {{ identity: string, provider: Provider } | undefined} */
+  /** @type {{ identity: string, source: Provider, provider: Provider } | undefined} */
   let selected;
+  /**
+   * The SDK's provider that has supplied the latest credentials. The session of `asRole` has none.
+   * @type {Provider | undefined}
+   */
+  let source;
   let hasReadVariables = false;
   let hasOwnCredentials = false;
 
@@ -37,6 +42,7 @@ function adjustCredentials(config, destination) {
   const provider = async (options) => {
     const { endpoint, isRedirected, hasFixture } = await destination();
     const roles = Roles.at(endpoint);
+    source = original();
     if (!roles && !isRedirected) return hasFixture ? own(options) : original()(options);
     // The SDK marks the credentials that the code has supplied. An older one marks none.
     const supplied = original().attributed || !original().configBound ? await own(options) : undefined;
@@ -47,14 +53,23 @@ function adjustCredentials(config, destination) {
     const isFromVariables = hasReadVariables || sources.join() === 'CREDENTIALS_ENV_VARS';
     if (roles) {
       const isConfigured = isFromVariables || /ENV_VARS|PROFILE|SSO|PROCESS|HTTP|IMDS/.test(sources.join());
-      return supplied?.accessKeyId.startsWith('ASIA') && !isConfigured ? supplied : { ...(await roles.session()) };
+      if (supplied?.accessKeyId.startsWith('ASIA') && !isConfigured) return supplied;
+      source = undefined;
+      return { ...(await roles.session()) };
     }
     hasOwnCredentials = Boolean(config.profile || (supplied && !isFromVariables));
     if (hasOwnCredentials) return supplied ?? own(options);
     const identity = selectedIdentity();
-    if (selected?.identity !== identity) selected = { identity, provider: renewing(selectedProvider(config)) };
+    if (selected?.identity !== identity) {
+      const fromVariables = selectedProvider(config);
+      const bound = (/** @type {object | undefined} */ given) => fromVariables({ ...given, callerClientConfig: config });
+      selected = { identity, source: fromVariables, provider: renewing(bound) };
+    }
+    source = selected.source;
     return selected.provider(options);
   };
+  // After ExpiredTokenException, the SDK calls this method if the provider has it, and then retries with a new session.
+  Object.defineProperty(provider, 'invalidate', { get: () => source?.invalidate?.bind(source) });
   Object.defineProperty(config, 'credentials', { get: () => provider, set: set ?? ((next) => (assigned = next)) });
   // The signer of an older SDK has its own reference to the credentials.
   const { signer } = config;

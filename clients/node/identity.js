@@ -72,8 +72,7 @@ function selectedProvider(config) {
   }
   // With a profile, the SDK skips the keys in the environment.
   const profile = env.AWS_PROFILE || 'default';
-  const provider = config.credentialDefaultProvider({ profile, ignoreCache: true, parentClientConfig: config });
-  return (options) => provider({ ...options, callerClientConfig: config });
+  return config.credentialDefaultProvider({ profile, ignoreCache: true, parentClientConfig: config });
 }
 
 /**

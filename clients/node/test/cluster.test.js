@@ -20,6 +20,7 @@ const {
 } = require('@aws-sdk/client-kms');
 
 const { Cluster, KeyrumError, findProgram } = require('../index.js');
+const { requireNode } = require('../runtime.js');
 const { temporaryDirectory } = require('./isolation.js');
 const { run } = require('./runners.js');
 
@@ -185,6 +186,13 @@ test('a missing program is named', () => {
   const script = "require('./index.js').findProgram()";
   const find = () => execFileSync(process.execPath, ['-e', script], { cwd: path.dirname(__dirname), env: {}, stdio: 'pipe' });
   assert.throws(find, /KEYRUM_BIN/);
+});
+
+// Catches a failure inside the package that names neither the runtime nor a way to test with it.
+test('another runtime is rejected', (context) => {
+  context.after(() => delete process.versions.bun);
+  process.versions.bun = '1.5.0';
+  assert.throws(requireNode, /Bun is not supported.*`keyrum dev -- COMMAND`/);
 });
 
 // Catches a cluster in the terminal's process group, which Ctrl-C stops before the teardown.

@@ -60,6 +60,19 @@ function roles(useCluster, { describe, test, afterEach }) {
       await withVariables({ AWS_PROFILE: 'typo' }, async () => assert.match(await callerOf(imported), /is typo/));
       await expectCaller('root');
     });
+
+    // Catches a fixture that keeps the SDK from assuming its role again, so that correct code fails only in its test.
+    test('an expired session', async () => {
+      const expectRenewal = async (kms) => {
+        await callerOf(kms);
+        await cluster.answer('ExpiredTokenException', 'ListKeys', { times: 1 });
+        assert.equal(await callerOf(kms), 'app');
+        const [expired, retried] = (await cluster.calls()).slice(-2);
+        assert.notEqual(retried.accessKey, expired.accessKey);
+      };
+      await expectRenewal(new KMS({ profile: 'app' }));
+      await withVariables({ AWS_PROFILE: 'app' }, () => expectRenewal(imported));
+    });
   });
 
   describe('a role in the flags', () => {
