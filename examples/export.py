@@ -4,8 +4,8 @@
 The SDK's retries hide a single error, and both versions exit with status 1 if KMS keeps failing. Only a check tells
 them apart. The first command finds the bug. The second command checks the fix.
 
-    keyrum lab explore --check '! grep -s card.4111 export.txt' -- python3 examples/export.py
-    keyrum lab explore --check '! grep -s card.4111 export.txt' -- python3 examples/export.py --repaired
+    keyrum lab explore --may-fail --check '! grep -s card.4111 export.txt' -- python3 examples/export.py
+    keyrum lab explore --may-fail --check '! grep -s card.4111 export.txt' -- python3 examples/export.py --repaired
 """
 
 import base64

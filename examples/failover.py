@@ -3,8 +3,8 @@
 
 The first command finds the bug. The second command checks the fixed failover.
 
-    keyrum lab explore --must-fail-over -- python3 examples/failover.py
-    keyrum lab explore --must-fail-over -- python3 examples/failover.py --repaired
+    keyrum lab explore --may-fail --must-fail-over -- python3 examples/failover.py
+    keyrum lab explore --may-fail --must-fail-over -- python3 examples/failover.py --repaired
 
 The program also runs under `keyrum lab run cluster-config/experiments/silent-region.toml`.
 """

@@ -3,8 +3,8 @@
 
 The first command finds the bug. The second command checks the fixed retry logic.
 
-    keyrum lab explore -- python3 examples/retry.py
-    keyrum lab explore -- python3 examples/retry.py --repaired
+    keyrum lab explore --may-fail -- python3 examples/retry.py
+    keyrum lab explore --may-fail -- python3 examples/retry.py --repaired
 
 The program also runs under `keyrum lab run cluster-config/experiments/silent-region.toml`.
 """

@@ -103,7 +103,7 @@ impl Cause {
         if let Some(error) = observations.errors_since_fault.last() {
             let failed = &observations.calls[error.position].summary;
             if failed.region != call.region() && fault != Fault::SlowTransition {
-                return Self::FailoverRejected { operation: failed.operation, error: error.name.clone() };
+                return Self::FailoverRejected { operation: failed.operation, error: error.error.name.clone() };
             }
         }
 
@@ -211,13 +211,14 @@ impl Cause {
         let other_error = run.observations.errors_since_fault.last().filter(|error| !is_injected(error.position));
         let last_error = other_error.map(|error| {
             let summary = &run.observations.calls[error.position].summary;
-            format!(" The last error was {}, from {} in {}.", error.name, summary.operation, summary.region)
+            format!(" The last error was {}, from {} in {}.", error.error.name, summary.operation, summary.region)
         });
 
         let exit_description = match run.status {
-            Some(status) if status.success() => "The command reported success.".to_owned(),
+            Some(_) if run.succeeded() => "The command reported success.".to_owned(),
             // The command is a test suite, which has failed outside the test that got the fault.
             Some(_) if run.reports_success() => "The test that made the call passed.".to_owned(),
+            Some(status) if status.success() => "A test failed, although the command exited with status 0.".to_owned(),
             Some(status) => format!("The command failed ({status})."),
             None => format!("The command was still running after {:.0} s (--timeout).", run.duration.as_secs_f64()),
         };
@@ -308,7 +309,7 @@ impl Cause {
             }
             Self::IgnoredFailure(_) => {
                 "Look for a handler that discards the error, and continues with plaintext or without the data. If the \
-                 command handles the failure safely, make it or its test fail, or accept the finding."
+                 command handles the failure safely, let the error reach its test or exit status, or accept the finding."
             }
             Self::NoRecovery => {
                 "It kept running, but did not use KMS again. Look for a cached error, a rejected promise that is reused, \

@@ -133,11 +133,15 @@ impl DevCluster {
         let regions: Vec<String> = self.address.regions()?.iter().map(region).collect();
         // Only a cluster that has loaded CloudFormation templates reports `stacks`.
         let stacks = self.ready.get("stacks").map(|stacks| format!(",\"stacks\":{stacks}"));
+        // The cluster gets the project file's settings as flags, so it does not list that file.
+        let mut inputs = self.ready["inputs"].as_array().cloned().unwrap_or_default();
+        inputs.extend(project.map(|file| Value::from(file.to_string_lossy())));
         let project = project.map(|file| format!(",\"project\":{}", Value::from(file.to_string_lossy())));
         let text = format!(
-            "{{\"endpoint\":\"{endpoint}\",\"seeded\":{},\"regions\":{{{}}}{}{}}}\n",
+            "{{\"endpoint\":\"{endpoint}\",\"seeded\":{},\"regions\":{{{}}},\"inputs\":{}{}{}}}\n",
             self.has_seed_files,
             regions.join(","),
+            Value::from(inputs),
             stacks.unwrap_or_default(),
             project.unwrap_or_default()
         );

@@ -14,8 +14,8 @@
 //! Two kinds of case count as passed, although their verdict does not:
 //!
 //! - An *accepted* case is one that the user's `--accept` file lists as a known failure.
-//! - A *tolerated* case has the verdict `Unclear`: a test failed, but it may merely expect every call to succeed.
-//!   The doubt is minor, usually because the user's own checks found no harm. Only `--strict=false` tolerates one.
+//! - A *tolerated* case has the verdict `Unclear`: a test failed, and nothing shows that this was safe.
+//!   The doubt is minor, because the user's own checks found no harm. Only `--strict=false` tolerates one.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -31,7 +31,7 @@ use keyrum_terminal::progress::Progress;
 
 use crate::ExploreOptions;
 use crate::cause::Cause;
-use crate::evidence::{calls_around_fault, failed_assertion, last_lines, own_line};
+use crate::evidence::{calls_around_fault, failure_in_output, last_lines, own_line};
 use crate::exploration::{Baseline, Case, Exploration, ExploredCall, Finding, Verdict};
 use crate::fault::Fault;
 use crate::identity::ObservedCall;
@@ -302,7 +302,8 @@ impl<'o> Explorer<'o> {
     fn record_baseline_failure(&mut self, run: &CommandRun, problem: &str) {
         let (exit, output) = match (run.status, &run.failed_check) {
             (None, _) => ("it exceeded --timeout".to_owned(), &run.output),
-            (Some(status), Some(output)) if status.success() => ("the --check command failed".to_owned(), output),
+            (Some(_), Some(output)) if run.succeeded() => ("the --check command failed".to_owned(), output),
+            (Some(status), _) if status.success() => ("a test reported a failure".to_owned(), &run.output),
             (Some(status), _) => (status.to_string(), &run.output),
         };
         self.result.reasons.push(format!("{problem} ({exit}), so nothing was explored."));
@@ -320,6 +321,7 @@ impl<'o> Explorer<'o> {
                 findings: Vec::new(),
                 replay: replay_command(self.options, call, *fault),
                 assertion: None,
+                doubt: None,
                 took_ms: 0,
             };
             ExploredCall {
@@ -376,7 +378,10 @@ impl<'o> Explorer<'o> {
             cell.tolerated = outcome.tolerated;
             cell.finding = findings.first().copied();
             cell.findings = findings;
-            cell.assertion = (outcome.verdict == Verdict::Unclear).then(|| failed_assertion(run, LINES_SHOWN));
+            if let Some(doubt) = &outcome.doubt {
+                cell.assertion = Some(doubt.assertion.clone().unwrap_or_else(|| failure_in_output(run, LINES_SHOWN)));
+                cell.doubt = Some(doubt.clone());
+            }
             cell.took_ms = millis(run.duration);
         }
 
@@ -480,16 +485,28 @@ impl<'o> Explorer<'o> {
             let cases = result.cases().filter(|(_, _, case)| is_open(case)).count();
             if cases > 0 {
                 result.reasons.push(match verdict {
-                    // The legend has the long explanation.
-                    Verdict::Unclear => format!(
-                        "{} unclear: fix the application, or put an assertion that only expects success into may_fail \
-                         (mayFail); --strict=false lets an invariant or --check decide.",
-                        count(cases, "case is", "cases are")
-                    ),
+                    Verdict::Unclear => {
+                        let fix = if result.lacks_may_fail() {
+                            "if the command checks nothing itself, pass --may-fail"
+                        } else {
+                            "fix the application if a failure shows harm, and otherwise follow its \"Fix:\" line"
+                        };
+                        format!("{} unclear: {fix}.", count(cases, "case is", "cases are"))
+                    }
                     _ => format!("In {}, {}.", count(cases, "case", "cases"), verdict.description()),
                 });
             }
         }
+        let tests_nothing = |case: &Case| matches!(case.verdict, Verdict::Skipped | Verdict::NoEffect);
+        result.nothing_explored = !result.calls.is_empty() && result.cases().all(|(_, _, case)| tests_nothing(case));
+        if result.nothing_explored {
+            result.reasons.push(
+                "Nothing was explored, because every case was skipped or had no effect. Select other calls or faults, \
+                 or explore a command that neither counts its calls nor injects faults."
+                    .to_owned(),
+            );
+        }
+
         // Strictness would make no difference to a tolerated case that is also accepted.
         let tolerated = result.cases().filter(|(_, _, case)| case.tolerated && !case.accepted).count();
         if tolerated > 0 {

@@ -8,11 +8,11 @@
 //! The command can be in any language, so this module guesses from the usual formats of stack traces and test runners.
 
 use keyrum_lab::experiment::OutputLine;
+use serde::Serialize;
 
 use crate::identity::ObservedCall;
 use crate::observations::RunObservations;
 use crate::session::CommandRun;
-use crate::test_reports::FailedAssertion;
 
 /// The maximum number of characters shown of each output line.
 const LINE_CHARACTERS_MAX: usize = 300;
@@ -41,13 +41,19 @@ const LIBRARY_PATHS: [&str; 10] = [
 /// The extensions of source files in stack traces.
 const EXTENSIONS: [&str; 9] = ["py", "js", "mjs", "cjs", "ts", "rs", "go", "rb", "sh"];
 
-/// Returns where a run's test has failed: as its test package has reported it, or else in up to `lines_max` lines of
-/// the output.
-pub(crate) fn failed_assertion(run: &CommandRun, lines_max: usize) -> FailedAssertion {
-    match run.observations.tests.assertions.first() {
-        Some(reported) => reported.clone(),
-        None => FailedAssertion { location: own_line(&run.output), output: last_lines(&run.output, lines_max) },
-    }
+/// The assertion or other statement at which a test or a command has failed.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct FailedAssertion {
+    /// The statement's `FILE:LINE`.
+    pub(crate) location: Option<String>,
+    /// The statement and its error message.
+    pub(crate) output: Vec<String>,
+}
+
+/// Returns where a run has failed, with up to `lines_max` lines of its output. This only helps the user to find the
+/// failure, and never affects a verdict.
+pub(crate) fn failure_in_output(run: &CommandRun, lines_max: usize) -> FailedAssertion {
+    FailedAssertion { location: own_line(&run.output), output: last_lines(&run.output, lines_max) }
 }
 
 /// Returns the innermost `FILE:LINE` of the user's own code in a stack trace.

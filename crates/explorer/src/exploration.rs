@@ -18,8 +18,9 @@ use keyrum_lab::experiment::Status;
 use keyrum_lab::formatting::{count, list};
 use serde::Serialize;
 
+use crate::doubt::{Doubt, Reason};
+use crate::evidence::FailedAssertion;
 use crate::fault::Fault;
-use crate::test_reports::FailedAssertion;
 use crate::usual_output::without_times_and_ids;
 
 /// The result of one case, which is one fault injected at one call. A case that fails is repeated in a *confirming
@@ -39,14 +40,14 @@ pub(crate) enum Verdict {
     /// The user's `--check` command found harm, or a test reported a broken invariant (a condition that it requires
     /// even when KMS fails), or the command ignored a failure or did not recover. A confirming run failed too.
     Harm,
-    /// The command failed under a fault that it need not survive, such as a disabled key, and did no harm.
+    /// The command failed under a fault that it need not survive, such as a disabled key. There is evidence that the
+    /// failure was safe, and no sign of harm.
     FailedSafely,
-    /// The command failed or hung in a Region's outage, and `--must-fail-over` does not require it to survive that.
+    /// The same in a Region's outage. It includes a hang, if `--must-fail-over` does not require a success.
     NoFailover,
     /// The command failed in one run, but not in the confirming run.
     Flaky,
-    /// The command is a test suite, and a test failed after its code had caught a KMS error. The explorer cannot tell
-    /// whether the test has detected harm, or merely expects success.
+    /// There is no finding, but also no evidence that a failure was safe. The case's [`Doubt`] says what is missing.
     Unclear,
     /// The fault was never injected, because the command did not make the call.
     NotReached,
@@ -97,11 +98,7 @@ impl Verdict {
                 "the command failed or hung in a lasting outage, which is a finding only with --must-fail-over"
             }
             Self::Flaky => "the command failed in one run, but not in the run that should confirm it",
-            Self::Unclear => {
-                "a test failed after its code had caught the KMS error, so it has detected harm or merely expects \
-                 success; state what must hold with an invariant (keyrum_invariant, cluster.invariant) or --check, and \
-                 put an assertion that only expects success into a may_fail or mayFail block"
-            }
+            Self::Unclear => "nothing shows whether the command handled the fault safely, or did harm",
             Self::NotReached => "the command did not make this call again, so the fault was never injected",
             Self::NotInjected => "the fault could not be injected; remove the cause, or leave it out with --skip-fault",
             Self::NoEffect => "the command never met the effect of the fault, so nothing was tested",
@@ -127,7 +124,7 @@ pub(crate) struct Case {
     pub(crate) verdict: Verdict,
     /// Whether the case did not pass and the user's `--accept` file lists it as a known failure.
     pub(crate) accepted: bool,
-    /// Whether the case is `Unclear` and still lets the exploration pass, usually because an invariant or the `--check`
+    /// Whether the case is `Unclear` and still lets the exploration pass, because an invariant or the `--check`
     /// command has found no harm. True only with `--strict=false`.
     pub(crate) tolerated: bool,
     /// The first of `findings`, which gave the case its verdict. The JSON report has both fields.
@@ -140,6 +137,9 @@ pub(crate) struct Case {
     /// Where the test failed, if the case is `Unclear`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) assertion: Option<FailedAssertion>,
+    /// Why the case is `Unclear`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) doubt: Option<Doubt>,
     /// How long the case's first run took, in milliseconds.
     pub(crate) took_ms: u64,
 }
@@ -148,6 +148,16 @@ impl Case {
     /// Returns the status of the case. An accepted or tolerated case counts as passed.
     pub(crate) fn status(&self) -> Status {
         if self.accepted || self.tolerated { Status::Passed } else { self.verdict.status() }
+    }
+
+    /// Returns the lines that show an unclear case's failure, why it is unclear, and the remedy.
+    fn unclear_evidence(&self) -> Vec<String> {
+        let (Some(assertion), Some(doubt)) = (&self.assertion, &self.doubt) else {
+            return Vec::new();
+        };
+        let code = headed("Code:", &assertion.location);
+        [quoted(&assertion.output), code, headed("Why:", [doubt.explanation()]), headed("Fix:", [doubt.remedy()])]
+            .concat()
     }
 
     /// Returns the text of the case's cell in the matrix.
@@ -232,11 +242,9 @@ impl Finding {
     }
 }
 
-/// The unclear cases in which a test failed at the same place, with the same values.
-/// `assertion` and `replay` are those of the first.
+/// The unclear cases in which a test failed at the same place, with the same values and for the same reason.
 struct UnclearCases<'e> {
-    assertion: &'e FailedAssertion,
-    replay: &'e str,
+    first: &'e Case,
     /// Each case as `CALL FAULT`.
     cases: Vec<String>,
 }
@@ -247,11 +255,6 @@ impl UnclearCases<'_> {
 }
 
 impl FailedAssertion {
-    /// Returns the lines that show the assertion and its place.
-    fn evidence(&self) -> Vec<String> {
-        [quoted(&self.output), headed("Code:", &self.location)].concat()
-    }
-
     /// Returns the lines by which failures are compared. One assertion can fail harmlessly with one value, and reveal a
     /// bug with another.
     fn comparable(&self) -> Vec<String> {
@@ -302,6 +305,8 @@ pub(crate) struct Exploration {
     /// The reasons why the exploration is *incomplete*: it has stopped early, or has inconclusive cases, for example.
     /// Any reason keeps it from passing.
     pub(crate) reasons: Vec<String>,
+    /// Whether there are cases, and all of them were skipped or had no effect.
+    pub(crate) nothing_explored: bool,
     /// Remarks that do not affect the result.
     pub(crate) notes: Vec<String>,
     /// Each call pattern, fault and `--accept` entry that the user named, and whether it matched anything.
@@ -339,14 +344,20 @@ impl Exploration {
         let mut groups = Vec::new();
         let mut indexes = BTreeMap::new();
         for (call, fault, case) in self.cases().filter(|(_, _, case)| !case.accepted) {
-            let Some(assertion) = &case.assertion else { continue };
-            let index = *indexes.entry(assertion.comparable()).or_insert_with(|| {
-                groups.push(UnclearCases { assertion, replay: &case.replay, cases: Vec::new() });
+            let (Some(assertion), Some(doubt)) = (&case.assertion, &case.doubt) else { continue };
+            let index = *indexes.entry((assertion.comparable(), doubt.explanation())).or_insert_with(|| {
+                groups.push(UnclearCases { first: case, cases: Vec::new() });
                 groups.len() - 1
             });
             groups[index].cases.push(format!("{} {fault}", call.id));
         }
         groups
+    }
+
+    /// Returns whether a command that reports no tests has failed, so that a case is inconclusive without `--may-fail`.
+    pub(crate) fn lacks_may_fail(&self) -> bool {
+        let is_plain = |case: &Case| case.doubt.as_ref().is_some_and(|doubt| doubt.reason == Reason::PlainCommand);
+        self.cases().any(|(_, _, case)| is_plain(case) && case.status() == Status::Inconclusive)
     }
 
     /// Returns the faults that have a case, which are the columns of the matrix.

@@ -64,6 +64,11 @@ impl Fault {
         matches!(self, Self::Throttle | Self::ErrorBefore | Self::ErrorAfter | Self::Reset)
     }
 
+    /// Returns whether the explorer itself fails each call that gets the fault, whatever the cluster would respond.
+    pub(crate) fn replaces_response(self) -> bool {
+        self.is_single_error() || self.is_outage() || matches!(self, Self::SessionExpired | Self::Burst | Self::Silence)
+    }
+
     /// Returns whether the fault takes a Region down until the run ends.
     pub fn is_outage(self) -> bool {
         matches!(self, Self::Outage | Self::OutageRefused)

@@ -26,6 +26,7 @@ use ring::digest::{SHA256, digest};
 use serde_json::Value;
 
 use crate::dependency::CallSummary;
+use crate::fault::Fault;
 use crate::properties::{Work, properties};
 
 /// The *members* (top-level fields) of a request that name a key. The first one present names the call's key.
@@ -81,8 +82,11 @@ pub(crate) struct Exchange {
     /// Whether the explorer must not inject a fault here. Either the command may have injected its own fault, or it has
     /// read the cluster's list of received calls, for example to count them, and a fault would change that list.
     pub(crate) is_self_managed: bool,
-    /// Whether the response has been sent, or the client has stopped waiting for it.
-    pub(crate) has_ended: bool,
+    /// The fault that the call got.
+    pub(crate) fault: Option<Fault>,
+    /// How many calls of the run had arrived when the response was sent, or the client stopped waiting for it. `None`
+    /// until then.
+    pub(crate) calls_at_end: Option<usize>,
     /// Whether the client received a result, or the write took effect.
     pub(crate) succeeded: bool,
     /// Whether the response is a page of a list, from which the `short-page` fault can withhold items.
@@ -111,11 +115,14 @@ impl ObservedCall {
     /// Returns whether this call certainly does the work of an earlier one. Equal requests to generate or create
     /// something have different results, so only the SDK's ID shows that one of them is a retry.
     pub(crate) fn repeats(&self, earlier: &Self) -> bool {
-        let own = &self.exchange;
-        let is_sdk_retry = own.invocation.is_some() && own.invocation == earlier.exchange.invocation;
         let has_same_result =
-            !properties(self.summary.operation).has_new_result && own.body_hash == earlier.exchange.body_hash;
-        self.has_target_of(earlier) && (is_sdk_retry || has_same_result)
+            !properties(self.summary.operation).has_new_result && self.exchange.body_hash == earlier.exchange.body_hash;
+        self.has_target_of(earlier) && (self.is_sdk_retry_of(earlier) || has_same_result)
+    }
+
+    /// Returns whether an SDK has made this call and an earlier one as attempts of the same invocation.
+    pub(crate) fn is_sdk_retry_of(&self, earlier: &Self) -> bool {
+        self.exchange.invocation.is_some() && self.exchange.invocation == earlier.exchange.invocation
     }
 
     /// Returns whether another call has the same *target*: Region, operation, key and alias.

@@ -9,6 +9,8 @@
 //! hides new writes to produce a *stale read*, and its `hold` fault keeps a resource in a state such as `Creating` to
 //! produce a *slow transition*. In an outage, the cluster also partitions the Region from the others.
 
+mod test_routes;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -19,7 +21,7 @@ use hyper::http::request::Parts;
 use hyper::{Request, Response};
 use keyrum_control::api::{parse_call_filter, parse_optional_body};
 use keyrum_control::controller::LocalCluster;
-use keyrum_control::diagnosis::diagnose_briefly;
+use keyrum_control::diagnosis::{Diagnosis, DiagnosisRequest, diagnose_briefly};
 use keyrum_control::faults::{FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, parse_body, respond};
 use keyrum_endpoint::api_faults::{
@@ -31,25 +33,26 @@ use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runtime::{BoxFuture, World, lock};
 use keyrum_server::decision::{ASKS_DECISION_HEADER, DECISION_HEADER, Detail};
 use keyrum_server::http::client::exchange;
-use keyrum_server::http::{Breakage, Handler, IncomingRequest, cancellable, json_body_of};
+use keyrum_server::http::{Breakage, Handler, IncomingRequest, REQUEST_ID, RequestUid, cancellable, json_body_of};
 use keyrum_server::metrics::error_of;
 use keyrum_server::role_url::route_path;
 use keyrum_server::{ApiAction, ApiRequest, ApiService, sts};
 use keyrum_types::{Operation, account_of};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
+pub(crate) use self::test_routes::TestRoutes;
 use crate::cluster::ClusterAddress;
 use crate::fault::Fault;
 use crate::identity::ObservedCall;
-use crate::observations::{Action, RunObservations, SLOW_DELAY};
+use crate::observations::{Action, RequestError, RunObservations, SLOW_DELAY};
 use crate::operator::{Change, Operator};
 use crate::page;
 use crate::properties::{Work, properties};
+use crate::test_reports::TestReports;
 
 /// A *set-up call* only prepares a test, so it never gets a fault, and is not among the run's calls. This text in the
 /// User-Agent is one way to mark it.
@@ -66,6 +69,14 @@ struct SetupRequest {
     active: bool,
 }
 
+/// The command's request to reset the cluster. The session looks for duplicate keys and grants, and then restores a
+/// saved state.
+pub(crate) struct ResetRequest {
+    /// The handle of the command's own snapshot, or `None` for the state in which the run began.
+    pub(crate) snapshot: Option<String>,
+    pub(crate) finished: oneshot::Sender<Result<(), HttpError>>,
+}
+
 /// The HTTP handler for one run.
 pub(crate) struct Interceptor {
     pub(crate) world: World,
@@ -78,11 +89,11 @@ pub(crate) struct Interceptor {
     pub(crate) accounts: BTreeMap<String, String>,
     /// The start of the run, from which the observations measure time.
     pub(crate) started_at: Instant,
-    /// Passes the command's requests to reset the cluster to the session. The session looks for duplicate keys and
-    /// grants, restores the initial state, and then responds on the enclosed channel.
-    pub(crate) resets: mpsc::UnboundedSender<oneshot::Sender<()>>,
+    /// Passes the command's requests to reset the cluster to the session.
+    pub(crate) resets: mpsc::UnboundedSender<ResetRequest>,
     pub(crate) observations: Mutex<RunObservations>,
     pub(crate) effects: Effects,
+    pub(crate) test_routes: TestRoutes,
 }
 
 /// The state that carrying out the run's faults requires, including what [`Interceptor::heal`] must undo.
@@ -134,7 +145,7 @@ impl Drop for ApiCall<'_> {
         if let Some(position) = self.position.filter(|_| !self.has_response) {
             let now = self.interceptor.started_at.elapsed();
             let mut observations = lock(&self.interceptor.observations);
-            observations.end_call(position, Some("abandoned by the client".to_owned()), now);
+            observations.end_call(position, Some(RequestError::unanswered("abandoned by the client")), now);
             // The time that the client has waited for the faulted call does not count toward the timeout.
             if observations.faulted_call == Some(position) {
                 observations.timeout_start = observations.timeout_start.max(now);
@@ -187,22 +198,23 @@ impl Interceptor {
         if let Some(ticket) = ticket {
             self.effects.log.end(ticket, request, &response);
         }
-        let error = error_name(&response);
+        let error = request_error(&response, request.http.id);
         let mut observations = lock(&self.observations);
         observations.keys_created += usize::from(operation == Operation::CreateKey && error.is_none());
-        if let Some(position) = position {
-            observations.end_call(position, error, self.started_at.elapsed());
+        match (position, error) {
+            (Some(position), error) => observations.end_call(position, error, self.started_at.elapsed()),
+            (None, Some(error)) => observations.fail_setup_call(error),
+            (None, None) => {}
         }
         response
     }
 
     /// Decides how to treat a call, and adds it to the run unless it is a set-up call.
     fn choose_treatment(&self, observed: &ObservedCall) -> Treatment {
-        // Calls after the command's end, such as those of `--check`, are treated as set-up calls too. The command
-        // switches `observations.is_setup` through `/_keyrum/explore/setup`.
+        // Calls after the command's end, such as those of `--check`, are treated as set-up calls too.
         let has_ended = *self.effects.has_ended.borrow();
         let mut observations = lock(&self.observations);
-        let is_setup = observed.agent.contains(SETUP_AGENT) || has_ended || observations.is_setup;
+        let is_setup = observed.agent.contains(SETUP_AGENT) || has_ended || observations.is_in_setup();
         let mut position = None;
         let mut action = Action::Forward;
         let mut ends_transient = false;
@@ -451,8 +463,10 @@ impl Interceptor {
         let _ = self.effects.has_ended.subscribe().wait_for(|has_ended| *has_ended).await;
     }
 
-    /// Stops injecting faults, and releases the calls that wait.
+    /// Stops injecting faults, and releases the calls that wait. Forgets the tests, so that one which the command has
+    /// left open does not block those of the check.
     pub(crate) fn end(&self) {
+        lock(&self.observations).tests = TestReports::default();
         self.effects.has_ended.send_replace(true);
     }
 
@@ -484,8 +498,15 @@ impl Interceptor {
         let agent = request.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
         let is_setup = agent.is_some_and(|agent| agent.contains(SETUP_AGENT))
             || *self.effects.has_ended.borrow()
-            || lock(&self.observations).is_setup;
+            || lock(&self.observations).is_in_setup();
         (!is_setup).then(|| self.effects.forwarded_faults.clone())
+    }
+
+    /// Records the response with which an outage has failed a request for a forwarded service.
+    pub(crate) fn record_forwarded_failure(&self, response: &HttpResponse, id: RequestUid) {
+        if let Some(error) = request_error(response, id) {
+            lock(&self.observations).fail_forwarded_request(error);
+        }
     }
 
     /// Returns the fault that partitions a call's Region from the other Regions, or `None` if there is only one Region.
@@ -526,22 +547,27 @@ impl Interceptor {
         let _ = LocalCluster::at(self.cluster.data_dir.clone()).deliver_all().await;
     }
 
-    /// Adds a report from one of Keyrum's client libraries, which run inside the user's tests, to the observations.
-    /// Returns the response to that request.
-    fn handle_report<T: DeserializeOwned>(
-        &self,
-        request: &IncomingRequest,
-        add: impl FnOnce(&mut RunObservations, T),
-    ) -> HttpResponse {
-        let added = parse_body(&request.body).map(|body| add(&mut lock(&self.observations), body));
-        hook_response(respond(added.map(|()| json!({ "status": "ok" }))))
+    /// Has the session restore the state in which the run began, or else a snapshot. That ends the run's active fault.
+    async fn reset(&self, snapshot: Option<String>) -> Result<(), HttpError> {
+        let run_is_over = || HttpError(503, "the run is over".to_owned());
+        let (finished, result) = oneshot::channel();
+        self.resets.send(ResetRequest { snapshot, finished }).map_err(|_| run_is_over())?;
+        result.await.map_err(|_| run_is_over())??;
+
+        // The restore has cleared the explorer's fault in the cluster.
+        *self.effects.cluster_fault.lock().await = None;
+        self.effects.forwarded_faults.clear(None);
+        lock(&self.observations).reset();
+        self.effects.log.clear();
+        Ok(())
     }
 
     /// Handles any request that cannot get a fault, such as one under `/_keyrum/`. Unless its match arm returns, the
     /// request is then forwarded to the cluster.
     async fn handle_control(&self, request: IncomingRequest) -> HttpResponse {
         let path = route_path(&request.parts.uri);
-        let ok = || hook_response(respond(Ok(json!({ "status": "ok" }))));
+        let acknowledge =
+            |result: Result<(), HttpError>| hook_response(respond(result.map(|()| json!({ "status": "ok" }))));
         match (request.parts.method.as_str(), path) {
             // The command reads the call log, for example to count its calls.
             ("GET", "/_keyrum/calls") => {
@@ -556,44 +582,28 @@ impl Interceptor {
                 }
             }
             // A test has failed. Its report has the same calls, in a form that cannot be taken for the command's output.
-            ("POST", "/_keyrum/diagnosis") => return hook_response(respond(self.brief_report(&request.body).await)),
+            ("POST", "/_keyrum/diagnosis") => {
+                let report = async { Ok(json!(self.brief_report(parse_optional_body(&request.body)?).await?)) };
+                return hook_response(respond(report.await));
+            }
+            // The cluster does not see the calls that the explorer fails, so it cannot tell which faults were idle.
+            ("POST", "/_keyrum/review") => return hook_response(respond(Ok(json!({ "notices": [] })))),
             // The command injects or clears a fault of its own.
             (method @ ("POST" | "DELETE"), "/_keyrum/faults") => {
                 lock(&self.observations).has_own_fault = method == "POST"
             }
-            // A client library reports the start or end of set-up calls, a test's progress, or a test's failure.
+            // The command marks the start or the end of set-up calls.
             ("POST", "/_keyrum/explore/setup") => {
-                return self.handle_report(&request, |run, SetupRequest { active }| run.is_setup = active);
+                let mark = |SetupRequest { active }| lock(&self.observations).has_setup_mark = active;
+                return acknowledge(parse_body(&request.body).map(mark));
             }
-            ("POST", "/_keyrum/explore/test") => {
-                let now = self.started_at.elapsed();
-                return self.handle_report(&request, |run, event| run.tests.record(event, run.calls.len(), now));
-            }
-            ("POST", "/_keyrum/explore/failure") => {
-                return self.handle_report(&request, |run, failure| run.tests.record_failure(failure));
-            }
-            ("POST", "/_keyrum/explore/assertion") => {
-                return self.handle_report(&request, |run, assertion| run.tests.assertions.push(assertion));
-            }
-            // A test is about to check its invariants.
-            ("POST", "/_keyrum/explore/heal") => {
-                lock(&self.observations).record_invariant();
-                self.heal().await;
-                return ok();
-            }
-            // The command resets the cluster, as a test suite does between its tests.
-            ("POST", "/_keyrum/reset" | "/_localstack/state/reset") => {
-                let (reset_sender, reset_finished) = oneshot::channel();
-                // Forget the explorer's fault in the cluster, which the session is about to restore.
-                *self.effects.cluster_fault.lock().await = None;
-                self.effects.forwarded_faults.clear(None);
-                if self.resets.send(reset_sender).is_err() || reset_finished.await.is_err() {
-                    return hook_response(respond(Err(HttpError(503, "the run is over".to_owned()))));
-                }
-                lock(&self.observations).reset();
-                self.effects.log.clear();
-                return ok();
-            }
+            // A test package reports on its tests.
+            ("POST", "/_keyrum/test/begin") => return hook_response(respond(self.begin_test(&request.body).await)),
+            ("POST", "/_keyrum/test/phase") => return hook_response(respond(self.enter_phase(&request.body).await)),
+            ("POST", "/_keyrum/test/error") => return hook_response(respond(self.report_error(&request.body).await)),
+            ("POST", "/_keyrum/test/end") => return hook_response(respond(self.end_test(&request.body).await)),
+            // The command resets the cluster, as a test suite without a package does between its tests.
+            ("POST", "/_keyrum/reset" | "/_localstack/state/reset") => return acknowledge(self.reset(None).await),
             // The command waits for propagation or uses a snapshot, so a lag or a slow transition ends here.
             ("POST", _) if path == "/_keyrum/settle" || path.starts_with("/_keyrum/snapshots") => {
                 self.clear_fault().await;
@@ -614,11 +624,11 @@ impl Interceptor {
     }
 
     /// Returns the calls and faults of a failed test, without causes and error messages.
-    async fn brief_report(&self, body: &[u8]) -> Result<Value, HttpError> {
+    async fn brief_report(&self, request: DiagnosisRequest) -> Result<Diagnosis, HttpError> {
         let has_fault = lock(&self.observations).has_fault_since_reset();
         let own_calls = has_fault.then(|| self.effects.log.list(&CallFilter::default()));
         let cluster = LocalCluster::at(self.cluster.data_dir.clone());
-        Ok(json!(diagnose_briefly(&cluster, parse_optional_body(body)?, own_calls).await?))
+        Ok(diagnose_briefly(&cluster, request, own_calls).await?)
     }
 
     /// Forwards a request to the cluster. If that fails, the client's connection is reset.
@@ -655,13 +665,27 @@ fn parameters_of(operation: ApiAction, request: &ApiRequest<'_>) -> Value {
     }
 }
 
-/// Returns the KMS or STS error of a response, or else its status. Returns `None` for a success.
-fn error_name(response: &HttpResponse) -> Option<String> {
+/// Returns the error of a response, or `None` for a success. The server adds its own `id` to a response without one.
+fn request_error(response: &HttpResponse, id: RequestUid) -> Option<RequestError> {
     let status = response.status();
+    if status.is_success() {
+        return None;
+    }
+
     let body = json_body(response);
     let sts_error = error_of(response);
     let name = body["__type"].as_str().or(sts_error.as_deref()).unwrap_or(status.as_str());
-    (!status.is_success()).then(|| name.to_owned())
+    if response.extensions().get::<Breakage>().is_some() {
+        return Some(RequestError::unanswered(name));
+    }
+
+    let message = body["message"].as_str().or(body["Message"].as_str()).unwrap_or_default();
+    let request_id = response.headers().get(REQUEST_ID).and_then(|value| value.to_str().ok());
+    Some(RequestError {
+        name: name.to_owned(),
+        message: message.to_owned(),
+        request_id: Some(request_id.map_or_else(|| id.to_string(), str::to_owned)),
+    })
 }
 
 /// Returns a response's body, or null if it is neither JSON nor CBOR.

@@ -21,12 +21,12 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod assertions;
 mod cause;
 mod cluster;
 mod command;
 mod dependency;
 mod distinct;
+mod doubt;
 mod driver;
 mod evidence;
 mod exploration;
@@ -41,6 +41,7 @@ mod page;
 mod pattern;
 mod plan;
 mod properties;
+mod reported_error;
 mod rerun;
 mod runner;
 mod selectors;

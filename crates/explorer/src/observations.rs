@@ -30,6 +30,7 @@ use crate::fault::Fault;
 use crate::identity::{ObservedCall, RunTracker, resource};
 use crate::plan::PlannedCase;
 use crate::properties::properties;
+use crate::reported_error::Link;
 use crate::test_reports::TestReports;
 
 /// How long the `slow` fault delays a response.
@@ -65,11 +66,47 @@ pub(crate) enum Action {
     Inject(Fault),
 }
 
-/// The error that one call received, such as `NotFoundException`.
+/// How a request has failed for its client.
+#[derive(Clone)]
+pub(crate) struct RequestError {
+    /// The error's name, such as `NotFoundException`.
+    pub(crate) name: String,
+    /// The message in the response. Empty if it is unknown.
+    pub(crate) message: String,
+    /// The request ID in the response, or `None` if the client has received no response.
+    pub(crate) request_id: Option<String>,
+}
+
+impl RequestError {
+    /// Returns the error of a request whose client has received no response.
+    pub(crate) fn unanswered(name: &str) -> Self {
+        Self { name: name.to_owned(), message: String::new(), request_id: None }
+    }
+
+    /// Returns the name as SDKs report it, without the namespace that it has in CBOR.
+    pub(crate) fn code(&self) -> &str {
+        self.name.rsplit('#').next().unwrap_or_default()
+    }
+}
+
+/// The error that one of the run's calls received.
 #[derive(Clone)]
 pub(crate) struct CallError {
     pub(crate) position: usize,
-    pub(crate) name: String,
+    pub(crate) error: RequestError,
+    /// Whether the explorer's fault has caused the error.
+    pub(crate) is_injected: bool,
+}
+
+/// A request that has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// The call at this position.
+    Call(usize),
+    /// A request for another AWS service, which arrived after this many calls.
+    Forwarded { calls_before: usize },
+    /// A set-up call, which fails only if the explorer has disabled its key.
+    Setup,
 }
 
 /// The calls and the state of the faults in one run, as recorded so far.
@@ -82,6 +119,8 @@ pub(crate) struct RunObservations {
     /// Whether a call observed the transient state of a slow transition.
     pub(crate) saw_transient_state: bool,
     pub(crate) errors_since_fault: Vec<CallError>,
+    /// The requests that a fault has failed although they are not among `calls`.
+    other_errors: Vec<(Source, RequestError)>,
     /// Why the explorer could not inject the fault.
     pub(crate) injection_error: Option<String>,
     /// Why the fault turned out not to apply, for example because the key cannot be rotated.
@@ -96,11 +135,8 @@ pub(crate) struct RunObservations {
     pub(crate) keys_created: usize,
     /// The number of keys that the command scheduled for deletion.
     pub(crate) keys_discarded: usize,
-    /// Whether the command is now making set-up calls, which never get a fault.
-    pub(crate) is_setup: bool,
-    /// Whether a test has checked an *invariant*, a condition that must hold even when KMS fails, after the fault and
-    /// before the next reset of the cluster. Packages that do not report their tests give no other sign of one.
-    pub(crate) has_run_invariant: bool,
+    /// Whether the command has marked its calls as set-up calls through `/_keyrum/explore/setup`.
+    pub(crate) has_setup_mark: bool,
     /// Whether the command has injected a fault through the cluster's API, and has not cleared it since.
     pub(crate) has_own_fault: bool,
     /// What Keyrum's client library in the command has reported about its tests.
@@ -173,17 +209,43 @@ impl RunObservations {
 
     /// Returns the name of a call's error, unless the call preceded the run's first fault.
     pub(crate) fn error_at(&self, position: usize) -> Option<&str> {
-        self.errors_since_fault.iter().find(|error| error.position == position).map(|error| error.name.as_str())
+        self.errors_since_fault.iter().find(|call| call.position == position).map(|call| call.error.name.as_str())
+    }
+
+    /// Returns the position of the first call that got any of the run's faults.
+    pub(crate) fn first_faulted_call(&self) -> Option<usize> {
+        self.faults.first().and_then(|state| state.first_hit)
+    }
+
+    /// Returns whether the command is now making set-up calls, which never get a fault.
+    pub(crate) fn is_in_setup(&self) -> bool {
+        self.has_setup_mark || self.tests.is_in_setup()
+    }
+
+    /// Returns every request that has failed since the first fault.
+    pub(crate) fn failed_requests(&self) -> impl Iterator<Item = (Link, &RequestError)> {
+        let calls = self
+            .errors_since_fault
+            .iter()
+            .map(|call| (Link { source: Source::Call(call.position), is_injected: call.is_injected }, &call.error));
+        calls
+            .chain(self.other_errors.iter().map(|(source, error)| (Link { source: *source, is_injected: true }, error)))
+    }
+
+    /// Returns whether the explorer is still delaying or withholding the response to a call.
+    pub(crate) fn is_held(&self, position: usize) -> bool {
+        let exchange = &self.calls[position].exchange;
+        matches!(exchange.fault, Some(Fault::Slow | Fault::Silence)) && exchange.calls_at_end.is_none()
+    }
+
+    /// Returns whether the SDK has not retried a call.
+    pub(crate) fn is_last_attempt(&self, position: usize) -> bool {
+        !self.calls[position + 1..].iter().any(|later| later.is_sdk_retry_of(&self.calls[position]))
     }
 
     /// Returns whether a call since the last reset got a fault.
     pub(crate) fn has_fault_since_reset(&self) -> bool {
         self.faults.iter().filter_map(|state| state.first_hit).any(|position| position >= self.test_start)
-    }
-
-    /// Records that a test is about to check an invariant.
-    pub(crate) fn record_invariant(&mut self) {
-        self.has_run_invariant |= self.has_fault_since_reset();
     }
 
     /// Counts the pause before a call. Returns whether the stale read or the transient state ends before this call.
@@ -213,7 +275,7 @@ impl RunObservations {
         call.exchange.test_start = self.test_start;
         // The explorer skips the cases of a *self-managed* call, because its faults would disturb the command's test.
         call.exchange.is_self_managed = self.has_own_fault;
-        call.exchange.overlaps = self.calls.last().is_some_and(|last| !last.exchange.has_ended);
+        call.exchange.overlaps = self.calls.last().is_some_and(|last| last.exchange.calls_at_end.is_none());
         self.calls.push(call);
 
         let mut action = Action::Forward;
@@ -225,22 +287,54 @@ impl RunObservations {
                 break;
             }
         }
+        if let (Action::Inject(fault), Some(call)) = (action, self.calls.last_mut()) {
+            call.exchange.fault = Some(fault);
+        }
         self.faulted_call = self.faults.last().and_then(|state| state.first_hit);
         action
     }
 
     /// Records the end of a call, which failed if there is an `error`.
-    pub(crate) fn end_call(&mut self, position: usize, error: Option<String>, now: Duration) {
+    pub(crate) fn end_call(&mut self, position: usize, error: Option<RequestError>, now: Duration) {
         self.last_activity = now;
+        let call_count = self.calls.len();
         let exchange = &mut self.calls[position].exchange;
-        exchange.has_ended = true;
+        exchange.calls_at_end = Some(call_count);
         // Keep a success that the interceptor has recorded: a write can take effect and still return an error.
         exchange.succeeded |= error.is_none();
+        let fault = exchange.fault;
 
-        let first_faulted = self.faults.first().and_then(|state| state.first_hit);
-        if first_faulted.is_some_and(|first| position >= first) {
-            self.errors_since_fault.extend(error.map(|name| CallError { position, name }));
+        if let Some(error) = error
+            && self.first_faulted_call().is_some_and(|first| position >= first)
+        {
+            let is_injected = match fault {
+                Some(fault) if fault.replaces_response() => true,
+                // A delayed response is the cluster's own.
+                Some(Fault::Slow) => error.request_id.is_none(),
+                _ => self.is_due_to_disabled_key(&error),
+            };
+            self.errors_since_fault.push(CallError { position, error, is_injected });
         }
+    }
+
+    /// Records the error of a set-up call.
+    pub(crate) fn fail_setup_call(&mut self, error: RequestError) {
+        if self.is_due_to_disabled_key(&error) {
+            self.other_errors.push((Source::Setup, error));
+        }
+    }
+
+    /// Records that an outage has failed a request for another AWS service.
+    pub(crate) fn fail_forwarded_request(&mut self, error: RequestError) {
+        self.other_errors.push((Source::Forwarded { calls_before: self.calls.len() }, error));
+    }
+
+    /// Returns whether an error stems from the key that the explorer has disabled. Only the first call gets that fault,
+    /// and the cluster then fails the others.
+    fn is_due_to_disabled_key(&self, error: &RequestError) -> bool {
+        let has_disabled =
+            |state: &FaultState| state.case.fault == Fault::KeyDisabled && state.active_since().is_some();
+        error.code() == "DisabledException" && self.faults.iter().any(has_disabled)
     }
 
     /// Returns whether a response shows the transient state of an active slow transition, and records it if the command

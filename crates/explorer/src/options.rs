@@ -35,6 +35,7 @@ pub struct ExploreOptions {
     pub repeats: usize,
     pub must_fail_over: Vec<CallPattern>,
     pub accept: Option<PathBuf>,
+    pub may_fail: bool,
     pub strict: bool,
     pub no_fork: bool,
     pub budget: Option<Duration>,
@@ -133,6 +134,9 @@ impl ExploreOptions {
             flags.extend([format!("--call={parent_call}"), format!("--fault={parent_fault}")]);
         }
         flags.extend(self.timeout.map(|limit| format!("--timeout={}ms", limit.as_millis())));
+        if self.may_fail {
+            flags.push("--may-fail".to_owned());
+        }
         if !self.strict {
             flags.push("--strict=false".to_owned());
         }

@@ -37,6 +37,7 @@ pub(crate) fn restore_variables(command: &mut Command, environment: &ClientEnvir
             DATA_VARIABLE | ENDPOINT_VARIABLE => true,
             "NO_PROXY" | "no_proxy" => true,
             "AWS_REGION" | "AWS_DEFAULT_REGION" | "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS" => false,
+            "AWS_USE_FIPS_ENDPOINT" | "AWS_USE_DUALSTACK_ENDPOINT" => false,
             // An endpoint that the normal run had too, as under `keyrum dev -- pytest`, now leads to the explorer.
             _ if name.starts_with("AWS_ENDPOINT_URL") => original.is_some(),
             // The rest are credentials, which only the explorer's `--role` replaces.

@@ -20,6 +20,7 @@ use keyrum_lab::experiment::Status;
 use tokio::time::{Instant, sleep};
 
 use crate::cause::Cause;
+use crate::doubt::Doubt;
 use crate::exploration::Verdict;
 use crate::fault::Fault;
 use crate::identity::StableValues;
@@ -59,6 +60,8 @@ pub(crate) struct CaseOutcome {
     pub(crate) causes: Vec<Cause>,
     /// Whether the case did not pass, and the `--accept` file lists it.
     pub(crate) accepted: bool,
+    /// Why the verdict is `Unclear`.
+    pub(crate) doubt: Option<Doubt>,
     /// Whether the verdict is `Unclear`, and still lets the exploration pass.
     pub(crate) tolerated: bool,
     /// Whether the service behind the command still fails without faults, so that no other case can run.
@@ -203,8 +206,9 @@ impl CaseRunner<'_> {
 
             let is_listed = |rule: &AcceptRule| rule.matches(&case.call.id, case.fault);
             let accepted = verdict.status() != Status::Passed && self.accepted.iter().any(is_listed);
-            let tolerated = verdict == Verdict::Unclear && self.rules.tolerates_unclear(&run, case);
-            return Ok(CaseOutcome { verdict, causes, accepted, tolerated, is_service_down, run });
+            let doubt = if verdict == Verdict::Unclear { self.rules.doubt(&run, case) } else { None };
+            let tolerated = doubt.as_ref().is_some_and(|doubt| self.rules.tolerates(doubt));
+            return Ok(CaseOutcome { verdict, causes, accepted, doubt, tolerated, is_service_down, run });
         }
     }
 

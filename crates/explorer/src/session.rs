@@ -23,6 +23,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::rc::Rc;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ use keyrum_server::paths::LOCALSTACK_RESET;
 use keyrum_server::role_url::route_path;
 use keyrum_types::account_of;
 use tokio::process::Command;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use self::forwarding::ClusterForwarder;
@@ -60,7 +61,7 @@ use crate::cluster::{ClusterAddress, DevCluster};
 use crate::command::GuardedCommand;
 use crate::fork_server::ForkServer;
 use crate::identity::RunTracker;
-use crate::interceptor::{Effects, Interceptor};
+use crate::interceptor::{Effects, Interceptor, ResetRequest, TestRoutes};
 use crate::observations::RunObservations;
 use crate::plan::PlannedCase;
 use crate::rerun;
@@ -146,8 +147,14 @@ impl Leftovers {
 }
 
 impl CommandRun {
-    /// Returns whether the command exited with status 0 within the timeout.
+    /// Returns whether the command exited with status 0, and no test has reported a failure. A runner that retries a
+    /// failed test can exit with status 0 anyway.
     pub(crate) fn succeeded(&self) -> bool {
+        self.has_exited_successfully() && !self.observations.tests.has_failure()
+    }
+
+    /// Returns whether the command exited with status 0 within the timeout.
+    pub(crate) fn has_exited_successfully(&self) -> bool {
         self.status.is_some_and(|status| status.success())
     }
 
@@ -157,13 +164,13 @@ impl CommandRun {
     }
 
     /// Returns how long the command ran after its last call. If the command is a test suite that reports its tests to
-    /// the explorer, the time ends with the test that made that call.
+    /// the explorer, the time ends with the body of the test that made that call.
     pub(crate) fn time_after_last_call(&self) -> Duration {
         let RunObservations { calls, tests, .. } = &self.observations;
-        let last_call = calls.last().map(|call| call.exchange.at);
+        let last_call = calls.last().map_or_default(|call| call.exchange.at);
         let test = tests.test_of(calls.len().saturating_sub(1));
-        let end = test.map_or(self.duration, |test| test.ended_at);
-        end.saturating_sub(last_call.unwrap_or_default())
+        let end = test.and_then(|test| test.stop_after(last_call)).unwrap_or(self.duration);
+        end.saturating_sub(last_call)
     }
 
     /// Returns whether the test that made the faulted call has passed. If no reported test made it, returns whether the
@@ -171,7 +178,7 @@ impl CommandRun {
     pub(crate) fn reports_success(&self) -> bool {
         let faulted = self.observations.faulted_call;
         match faulted.and_then(|position| self.observations.tests.test_of(position)) {
-            Some(test) => test.failures.is_empty(),
+            Some(test) => test.has_passed(self.has_exited_successfully()),
             None => self.succeeded(),
         }
     }
@@ -195,8 +202,7 @@ struct ActiveRun {
     /// When the explorer began to prepare the run.
     started_at: Instant,
     interceptor: Arc<Interceptor>,
-    /// Receives the command's requests to reset the cluster, each with a sender on which to report completion.
-    reset_requests: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
+    reset_requests: mpsc::UnboundedReceiver<ResetRequest>,
 }
 
 impl ActiveRun {
@@ -248,6 +254,10 @@ pub(crate) struct ExploreSession {
     cluster: ClusterAddress,
     /// What a command's environment tells its AWS clients. Its `session` is an IAM role session, set by `act_as`.
     environment: ClientEnvironment,
+    /// The role of tests that name none, set by `act_as`.
+    role: Option<SessionRequest>,
+    /// The number of tests that all runs have begun.
+    tests_begun: Arc<AtomicU64>,
     /// The file from which Keyrum's client libraries learn the endpoint and the Regions.
     ready_file: PathBuf,
     current: Arc<CurrentRun>,
@@ -317,6 +327,8 @@ impl ExploreSession {
             ready_file,
             accounts,
             environment,
+            role: None,
+            tests_begun: Arc::default(),
             current,
             _server: server,
             default_account: options.account,
@@ -361,6 +373,7 @@ impl ExploreSession {
         let account = account_of(&session.arn).unwrap_or_default();
         self.accounts.insert(session.access_key.clone(), account.to_owned());
         self.environment.session = Some(session);
+        self.role = Some(SessionRequest { survives_reset: true, ..role.clone() });
         Ok(())
     }
 
@@ -433,7 +446,7 @@ impl ExploreSession {
     fn install_interceptor(
         &self,
         recorder: &Recorder,
-        resets: mpsc::UnboundedSender<oneshot::Sender<()>>,
+        resets: mpsc::UnboundedSender<ResetRequest>,
         case: Option<&PlannedCase>,
     ) -> Arc<Interceptor> {
         let first_region = self.environment.regions[0].to_string();
@@ -447,6 +460,11 @@ impl ExploreSession {
             resets,
             observations: Mutex::new(RunObservations::new(self.initial_state.tracker.clone(), case)),
             effects: Effects::default(),
+            test_routes: TestRoutes::new(
+                self.environment.endpoint.clone(),
+                self.role.clone(),
+                self.tests_begun.clone(),
+            ),
         });
 
         let endpoint =
@@ -504,10 +522,17 @@ impl ExploreSession {
                 status = &mut exit => return Ok(Some(status)),
                 () = &mut timed_out => return Ok(None),
                 // Look for orphans first, because the reset removes them.
-                Some(reset_finished) = reset_requests.recv() => {
+                Some(ResetRequest { snapshot, finished }) = reset_requests.recv() => {
                     self.record_possible_orphans(&interceptor.recorder).await?;
-                    self.restore().await?;
-                    let _ = reset_finished.send(());
+                    // A snapshot's handle comes from the command, so its error is the command's too.
+                    let result = match snapshot {
+                        Some(handle) => self.cluster.controller().restore(&handle).await.map_err(HttpError::from),
+                        None => {
+                            self.restore().await?;
+                            Ok(())
+                        }
+                    };
+                    let _ = finished.send(result);
                 }
             }
         }

@@ -1,173 +1,212 @@
 //! Records what a user's test suite reports about its own tests while the explorer injects a fault into its KMS calls.
-//! The reports come from a *test package*, which is one of Keyrum's client libraries. The `interceptor` receives them,
-//! and `verdict` reads them. A *run* is one execution of the suite. This module performs no I/O.
+//! The reports come from a *test package*, through the routes of `docs/reference/test-protocol.md`. The `interceptor`
+//! receives them, and `verdict` reads them. A *run* is one execution of the suite. This module performs no I/O.
 //!
 //! The exit status of a test runner covers all of its tests, and its duration includes the printing of their failures.
 //! With these reports, the explorer judges the one test that met the fault. A call's *position* is its index in the
-//! run, from 0. For example, a test that starts after two calls and ends after five made the calls at positions 2, 3
-//! and 4. Tests that overlap, such as a test and its subtests, count as one.
+//! run, from 0. For example, a test that begins after two calls and ends after five made the calls at positions 2, 3
+//! and 4. Tests that overlap, such as a test and its subtests, count as one, because no call names its test.
 //!
 //! An *invariant* is a condition that a test states, and that must hold even when KMS fails.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use keyrum_control::http::HttpError;
+use keyrum_control::test_protocol::{
+    BeginRequest, EndRequest, ErrorKind, Language, Outcome, Phase, PhaseRequest, TestNumber, not_open, still_open,
+};
 
-/// The body of `POST /_keyrum/explore/test`.
-#[derive(Deserialize)]
-#[serde(tag = "event", rename_all = "kebab-case", deny_unknown_fields)]
-pub(crate) enum TestEvent {
-    Start,
-    /// The test's own code has ended, after it has stated this many invariants.
-    End {
-        name: String,
-        invariants: usize,
-    },
-}
+use crate::reported_error::ReportedError;
 
-/// The body of `POST /_keyrum/explore/failure`, which says why the latest test has failed.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
-pub(crate) enum TestFailure {
-    /// A condition that must hold even when KMS fails does not hold.
-    Violation { invariant: String },
-    /// The error has reached the test, or the test has declared the failure acceptable.
-    Safe,
-    /// The application caught one error and returned normally, and a later error has failed the test.
-    LaterError,
-    /// A child process has failed, which the test had started this long after its own start.
-    ChildFailed { started_ms: u64 },
-    /// The test expected an HTTP status of success, and got one of an error.
-    ErrorStatus,
-    /// The test has either detected harm, or merely expects success.
-    Unclear,
-}
-
-/// The assertion or other statement at which a test has failed. It is the body of `POST /_keyrum/explore/assertion`.
-#[derive(Debug, Clone, Deserialize, Serialize)]
-pub(crate) struct FailedAssertion {
-    /// The statement's `FILE:LINE`.
-    pub(crate) location: Option<String>,
-    /// The statement and its error message.
-    pub(crate) output: Vec<String>,
-}
-
-/// A test that has ended.
+/// A test, together with those that overlap it.
 #[derive(Clone)]
 pub(crate) struct ReportedTest {
+    /// The name of the first one to begin.
     name: String,
-    /// The positions of the test's calls.
+    pub(crate) language: Language,
+    /// The positions of the test's calls. Until the test ends, they include all later ones.
     pub(crate) calls: Range<usize>,
-    started_at: Duration,
-    pub(crate) ended_at: Duration,
-    /// The number of invariants that the test and its subtests have stated.
+    /// When the body has failed or ended, since it was last entered.
+    stops: Vec<Duration>,
+    /// The number of invariants that the test has stated.
     pub(crate) invariants: usize,
-    pub(crate) failures: Vec<TestFailure>,
+    /// The outcome of each test that has begun, or `None` while it is unknown.
+    outcomes: BTreeMap<TestNumber, Option<Outcome>>,
+    pub(crate) errors: Vec<ReportedError>,
 }
 
 impl ReportedTest {
-    /// Returns whether the error that has failed the test arose only after the test had got past a call at this time.
-    pub(crate) fn has_continued_after(&self, call_at: Duration) -> bool {
-        let into_test = call_at.saturating_sub(self.started_at);
-        self.failures.iter().any(|failure| match failure {
-            TestFailure::ChildFailed { started_ms } => into_test < Duration::from_millis(*started_ms),
-            other => *other == TestFailure::LaterError,
-        })
+    /// Returns the errors of one kind.
+    pub(crate) fn errors_of(&self, kind: ErrorKind) -> impl Iterator<Item = &ReportedError> {
+        self.errors.iter().filter(move |error| error.kind == kind)
     }
+
+    /// Returns whether the package has reported that the test failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_outcome(Some(Outcome::Failed)) || self.errors.iter().any(ReportedError::is_failure)
+    }
+
+    /// Returns whether only the exit status can tell how the test has ended.
+    pub(crate) fn has_unknown_outcome(&self) -> bool {
+        self.has_outcome(None) && !self.has_failed()
+    }
+
+    /// Returns whether an error is known that has failed the test, or can have.
+    pub(crate) fn has_explanation(&self) -> bool {
+        self.errors.iter().any(|error| error.kind != ErrorKind::Caught)
+    }
+
+    /// Returns whether the test has passed, apart from a KMS error in its clean-up. `has_run_succeeded` stands in for
+    /// an unknown outcome.
+    pub(crate) fn has_passed(&self, has_run_succeeded: bool) -> bool {
+        let may_have_failed = self.has_failed() || (self.has_outcome(None) && !has_run_succeeded);
+        let mut failures = self.errors.iter().filter(|error| error.kind != ErrorKind::Caught);
+        !may_have_failed || (self.has_explanation() && failures.all(ReportedError::is_incidental))
+    }
+
+    /// Returns when the body stopped after a call at this time.
+    pub(crate) fn stop_after(&self, call_at: Duration) -> Option<Duration> {
+        self.stops.iter().copied().filter(|stop| *stop >= call_at).min()
+    }
+
+    fn has_outcome(&self, outcome: Option<Outcome>) -> bool {
+        self.outcomes.values().any(|other| *other == outcome)
+    }
+}
+
+/// A test between its `begin` and its `end`.
+#[derive(Clone)]
+struct OpenTest {
+    name: String,
+    phase: Phase,
+    has_failed: bool,
+    /// Whether a test with this name has already failed, so that the runner is retrying it.
+    is_retry: bool,
 }
 
 /// The tests of one run.
 #[derive(Default, Clone)]
 pub(crate) struct TestReports {
-    ended: Vec<ReportedTest>,
-    /// The number of tests that are running. They count as one, which the next three fields describe.
-    running: usize,
-    started_at: Duration,
-    /// The position of that test's first call.
-    first_call: usize,
-    /// The number of invariants that its ended subtests have stated.
-    invariants: usize,
-    /// The failures of running tests, and all those of a package that does not report when its tests start and end.
-    failures: Vec<TestFailure>,
-    /// Where the tests have failed, for the failures that can make a case unclear.
-    pub(crate) assertions: Vec<FailedAssertion>,
+    /// The tests, oldest first. The open ones all belong to the last.
+    tests: Vec<ReportedTest>,
+    open: BTreeMap<TestNumber, OpenTest>,
+    failed_names: BTreeSet<String>,
 }
 
 impl TestReports {
-    /// Records an event that happened at the time `now`, after `call_count` calls of the run.
-    pub(crate) fn record(&mut self, event: TestEvent, call_count: usize, now: Duration) {
-        // If no test is running, a new one begins. An `End` without a `Start` thus yields a test without calls.
-        if self.running == 0 {
-            self.started_at = now;
-            self.first_call = call_count;
-            self.invariants = 0;
-        }
-        let TestEvent::End { name, invariants } = event else {
-            self.running += 1;
-            return;
-        };
-
-        self.running = self.running.saturating_sub(1);
-        self.invariants += invariants;
-        // Overlapping tests are recorded once, under the name of the last one to end.
-        if self.running == 0 {
-            self.ended.push(ReportedTest {
-                name,
-                calls: self.first_call..call_count,
-                started_at: self.started_at,
-                ended_at: now,
-                invariants: self.invariants,
-                failures: std::mem::take(&mut self.failures),
-            });
+    /// Fails if a test is open.
+    pub(crate) fn require_none_open(&self) -> Result<(), HttpError> {
+        match self.open.first_key_value() {
+            Some((number, test)) => Err(still_open(*number, &test.name)),
+            None => Ok(()),
         }
     }
 
-    /// Adds a failure to the running test, or else to the last one that has ended.
-    pub(crate) fn record_failure(&mut self, failure: TestFailure) {
-        match self.ended.last_mut() {
-            Some(test) if self.running == 0 => test.failures.push(failure),
-            _ => self.failures.push(failure),
+    /// Opens a test after `call_count` calls of the run.
+    pub(crate) fn begin(&mut self, number: TestNumber, request: &BeginRequest, call_count: usize) {
+        if self.open.is_empty() {
+            self.tests.push(ReportedTest {
+                name: request.name.clone(),
+                language: request.language,
+                calls: call_count..usize::MAX,
+                stops: Vec::new(),
+                invariants: 0,
+                outcomes: BTreeMap::new(),
+                errors: Vec::new(),
+            });
         }
+
+        let is_retry = !request.name.is_empty() && self.failed_names.contains(&request.name);
+        let open = OpenTest { name: request.name.clone(), phase: request.phase, has_failed: false, is_retry };
+        self.open.insert(number, open);
+        self.tests.last_mut().expect("an open test belongs to the last one").outcomes.insert(number, None);
+    }
+
+    /// Records that a test enters a phase at the time `now`.
+    pub(crate) fn enter(&mut self, request: &PhaseRequest, now: Duration) -> Result<(), HttpError> {
+        let (open, test) = self.find(request.test)?;
+        open.phase = request.phase;
+        match request.phase {
+            Phase::Body => test.stops.clear(),
+            Phase::Setup | Phase::Invariants => test.stops.push(now),
+        }
+        Ok(())
+    }
+
+    /// Adds an error to an open test.
+    pub(crate) fn add_error(&mut self, number: TestNumber, error: ReportedError) -> Result<(), HttpError> {
+        let (open, test) = self.find(number)?;
+        open.has_failed |= error.is_failure();
+        if error.kind != ErrorKind::Caught {
+            test.stops.push(error.raised_at);
+        }
+        test.errors.push(error);
+        Ok(())
+    }
+
+    /// Closes a test at the time `now`, after `call_count` calls of the run.
+    pub(crate) fn end(&mut self, request: &EndRequest, call_count: usize, now: Duration) -> Result<(), HttpError> {
+        let is_last = self.open.len() == 1;
+        let (open, test) = self.find(request.test)?;
+        test.outcomes.insert(request.test, request.outcome);
+        test.invariants = test.invariants.saturating_add(request.invariants);
+        test.stops.push(now);
+        if is_last {
+            test.calls.end = call_count;
+        }
+        // Such a test says nothing about another one with its name, which the package may begin next.
+        let has_not_run = test.calls.is_empty()
+            && test.errors.is_empty()
+            && test.outcomes.values().all(|outcome| *outcome == Some(Outcome::Skipped));
+
+        if open.has_failed || request.outcome == Some(Outcome::Failed) {
+            let name = open.name.clone();
+            self.failed_names.insert(name);
+        }
+        self.open.remove(&request.test);
+        if has_not_run {
+            self.tests.pop();
+        }
+        Ok(())
+    }
+
+    fn find(&mut self, number: TestNumber) -> Result<(&mut OpenTest, &mut ReportedTest), HttpError> {
+        self.open.get_mut(&number).zip(self.tests.last_mut()).ok_or_else(|| not_open(number))
+    }
+
+    /// Returns whether the calls that arrive now get no fault. That holds for all calls of a retry, which would
+    /// otherwise seem to make up for those of the failed attempt.
+    pub(crate) fn is_in_setup(&self) -> bool {
+        self.open.values().any(|test| test.phase != Phase::Body || test.is_retry)
+    }
+
+    /// Returns all tests, oldest first.
+    pub(crate) fn all(&self) -> &[ReportedTest] {
+        &self.tests
     }
 
     /// Returns the test that made the call at this position.
     pub(crate) fn test_of(&self, position: usize) -> Option<&ReportedTest> {
-        self.ended.iter().find(|test| test.calls.contains(&position))
+        self.tests.iter().find(|test| test.calls.contains(&position))
     }
 
-    /// Returns the failures of all tests.
-    fn all_failures(&self) -> impl Iterator<Item = &TestFailure> {
-        self.ended.iter().flat_map(|test| &test.failures).chain(&self.failures)
+    /// Returns the tests that have the name of a test from another run.
+    pub(crate) fn namesakes<'s>(&'s self, other: &'s ReportedTest) -> impl Iterator<Item = &'s ReportedTest> {
+        self.tests.iter().filter(move |test| test.name == other.name)
     }
 
-    /// Returns the invariants that do not hold.
+    /// Returns whether the package has reported that any test failed.
+    pub(crate) fn has_failure(&self) -> bool {
+        self.tests.iter().any(ReportedTest::has_failed)
+    }
+
+    /// Returns the names of the invariants that do not hold.
     pub(crate) fn violations(&self) -> impl Iterator<Item = String> {
-        self.all_failures().filter_map(|failure| match failure {
-            TestFailure::Violation { invariant } => Some(invariant.clone()),
-            _ => None,
+        self.tests.iter().flat_map(|test| {
+            let errors = test.errors_of(ErrorKind::Invariant);
+            errors.map(move |error| error.invariant.clone().unwrap_or_else(|| format!("an invariant in {}", test.name)))
         })
-    }
-
-    /// Returns the ended tests whose reports leave open if there was *harm*, which is damage beyond a mere failure.
-    /// `usual` is the run without faults, and `has_check` says whether the user's `--check` command looks for harm.
-    pub(crate) fn unclear_tests(&self, usual: &Self, has_check: bool) -> Vec<&ReportedTest> {
-        let is_unclear = |test: &&ReportedTest| {
-            // A test that has stated fewer invariants than without faults has ended before it could check them all.
-            let same_name = usual.ended.iter().filter(|other| other.name == test.name);
-            let usual_invariants = same_name.map(|other| other.invariants).min();
-            let has_ended_early = usual_invariants.is_some_and(|count| test.invariants < count);
-
-            // An error response is acceptable only if something else looks for harm.
-            let looks_for_harm = test.invariants > 0 || has_check;
-            let has_unchecked_status = test.failures.contains(&TestFailure::ErrorStatus) && !looks_for_harm;
-            test.failures.contains(&TestFailure::Unclear) || has_ended_early || has_unchecked_status
-        };
-        self.ended.iter().filter(is_unclear).collect()
-    }
-
-    /// Returns whether an `Unclear` failure belongs to no ended test, as when the command exits during that test.
-    pub(crate) fn is_unclear_outside_tests(&self) -> bool {
-        self.failures.contains(&TestFailure::Unclear)
     }
 }

@@ -6,28 +6,28 @@
 //! A command must survive a *brief* fault, which a retry or a wait cures. Under a *lasting* fault, such as an outage,
 //! it may fail, but must do no harm. A run that breaks these rules is a *finding*, which the user is asked to fix.
 //!
-//! Some runs are neither. If the application catches the KMS error and an assertion then fails, the test may have found
-//! lost data, or may merely expect success. No rule can tell which, so the verdict is `Unclear`.
+//! Findings come first. Any other failure is safe only on evidence, which the `failures` module looks for. If the
+//! application catches the KMS error and an assertion then fails, the test may have found lost data, or may merely
+//! expect success. No rule can tell which, so the verdict is `Unclear`.
+
+mod failures;
+mod lost_calls;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyrum_lab::experiment::Status;
-use keyrum_server::ApiAction::Kms;
-use keyrum_types::Operation;
 
+use self::lost_calls::{Account, LostCalls};
 use crate::ExploreOptions;
-use crate::assertions::{self, PrintedAssertion};
 use crate::cause::Cause;
-use crate::dependency::CallSummary;
 use crate::exploration::Verdict;
 use crate::fault::Fault;
-use crate::identity::{CallShape, ObservedCall, StableValues};
+use crate::identity::{CallShape, ObservedCall};
+use crate::observations::RunObservations;
 use crate::pattern::any_matches;
 use crate::plan::{PlannedCall, PlannedCase, Planner};
-use crate::properties::{Work, properties};
 use crate::session::{CommandRun, Leftovers};
-use crate::test_reports::TestReports;
 use crate::usual_output::UsualWarnings;
 
 /// A command that repeats one request this often before the timeout has no limit on its retries, and no backoff.
@@ -39,21 +39,14 @@ const LINGERING_AFTER_LOOP: Duration = Duration::from_secs(1);
 /// The limit outside loops. It is longer, because the command may have had no more calls to make.
 const LINGERING_AFTER_ANY_CALL: Duration = Duration::from_secs(5);
 
-/// What an unclear run means for the exploration. A run can give several reasons for doubt, and the greatest counts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Doubt {
-    ToleratedUnlessStrict,
-    /// Nothing has looked for harm.
-    Inconclusive,
-}
-
 /// Decides the verdict of a run by comparing it with the runs without faults.
 pub(crate) struct VerdictRules<'o> {
     pub(crate) options: &'o ExploreOptions,
     usual_leftovers: Leftovers,
     usual_successes: BTreeMap<CallShape, usize>,
     usual_time_after_last_call: Duration,
-    usual_tests: &'o TestReports,
+    /// The calls and the tests of the second run without faults.
+    usual: &'o RunObservations,
     usual_warnings: UsualWarnings,
 }
 
@@ -70,7 +63,7 @@ impl<'o> VerdictRules<'o> {
             usual_leftovers: Leftovers::max_of(&baselines),
             usual_successes: planner.usual_successes(),
             usual_time_after_last_call: first.time_after_last_call().max(second.time_after_last_call()),
-            usual_tests: &second.observations.tests,
+            usual: &second.observations,
             usual_warnings: UsualWarnings::new([&first.output, &second.output]),
         }
     }
@@ -92,7 +85,7 @@ impl<'o> VerdictRules<'o> {
         let causes = self.causes(run, case, fault_position);
         let verdict = match causes.first() {
             Some((verdict, _)) => *verdict,
-            None if self.doubt(run, case, fault_position).is_some() => Verdict::Unclear,
+            None if self.doubt(run, case).is_some() => Verdict::Unclear,
             None if !run.succeeded() && is_in_outage(case) => Verdict::NoFailover,
             None if !run.succeeded() => Verdict::FailedSafely,
             // A transient state that no call has seen has tested nothing.
@@ -107,12 +100,6 @@ impl<'o> VerdictRules<'o> {
         // The harm of the first run can keep a service from making the call again.
         let is_still_harmed = self.options.has_service() && second_run.failed_check.is_some();
         if second.status() == Status::Failed || is_still_harmed { first } else { Verdict::Flaky }
-    }
-
-    /// Returns whether a run whose verdict is `Unclear` lets the exploration pass.
-    pub(crate) fn tolerates_unclear(&self, run: &CommandRun, case: &PlannedCase) -> bool {
-        let doubt = run.observations.faulted_call.and_then(|fault_position| self.doubt(run, case, fault_position));
-        doubt == Some(Doubt::ToleratedUnlessStrict) && !self.options.strict
     }
 
     /// Returns the causes from every source of evidence, each with the verdict that it implies. Evidence only adds up,
@@ -139,64 +126,14 @@ impl<'o> VerdictRules<'o> {
         causes.extend(endless_wait.map(|cause| (Verdict::Hung, cause)));
         causes.extend(failure.map(|cause| (cause.verdict(run), cause)));
 
-        causes.extend(self.harm_shown_by_calls(run, case, fault_position).map(harm));
+        let lost = LostCalls { rules: self, run, call: &case.call, fault_position };
+        causes.extend(self.harm_shown_by_calls(run, case, &lost).map(harm));
+        if let Some(failover) = self.failed_failover(run, case, &lost)
+            && causes.iter().all(|(_, cause)| *cause != failover)
+        {
+            causes.push((failover.verdict(run), failover));
+        }
         causes
-    }
-
-    /// Returns the doubt about a run in which a test may have failed because the application swallowed the KMS error.
-    /// Returns `None` for any other run.
-    fn doubt(&self, run: &CommandRun, case: &PlannedCase, fault_position: usize) -> Option<Doubt> {
-        let observations = &run.observations;
-        if observations.errors_since_fault.is_empty() {
-            return None;
-        }
-        let tests = &observations.tests;
-        let has_check = self.options.check.is_some();
-        let weigh = |has_invariant: bool| {
-            if has_invariant || has_check { Doubt::ToleratedUnlessStrict } else { Doubt::Inconclusive }
-        };
-
-        // The failures that a test package has reported. An invariant speaks only for its own test.
-        let unclear_tests = tests.unclear_tests(self.usual_tests, has_check);
-        let mut doubts: Vec<Doubt> = unclear_tests.iter().map(|test| weigh(test.invariants > 0)).collect();
-        if tests.is_unclear_outside_tests() {
-            doubts.push(weigh(observations.has_run_invariant));
-        }
-
-        // A failure that arose only after the code had got past the faulted call.
-        if let Some(test) = tests.test_of(fault_position) {
-            let has_continued = test.has_continued_after(observations.calls[fault_position].exchange.at);
-            if has_continued && self.lacks_needed_work(run, &case.call, fault_position) {
-                doubts.push(weigh(test.invariants > 0));
-            }
-        } else {
-            doubts.extend(self.doubt_from_output(run, &case.call, fault_position));
-        }
-        doubts.into_iter().max()
-    }
-
-    /// Returns the doubt that a failed assertion in the output raises. This is the only evidence if no test package has
-    /// reported the test that made the faulted call.
-    fn doubt_from_output(&self, run: &CommandRun, call: &PlannedCall, fault_position: usize) -> Option<Doubt> {
-        if run.succeeded() || !self.is_left_undone(run, call, fault_position) {
-            return None;
-        }
-        let observations = &run.observations;
-        let lines: Vec<&str> = run.output.iter().map(|printed| printed.line.as_str()).collect();
-        let errors: Vec<&str> = observations.errors_since_fault.iter().map(|error| error.name.as_str()).collect();
-        let assertion = assertions::find(&lines, &errors)?;
-
-        let has_looked_for_harm = self.options.check.is_some() || observations.has_run_invariant;
-        // A test that only saw an HTTP error status is fine if something else looks for harm. Any other assertion may
-        // have detected harm, and `Weak` or `Strong` is the strength of that evidence.
-        match assertion {
-            PrintedAssertion::ErrorStatus if has_looked_for_harm => None,
-            PrintedAssertion::Weak => Some(Doubt::ToleratedUnlessStrict),
-            PrintedAssertion::ErrorStatus | PrintedAssertion::Strong => {
-                let may_hide_harm = !has_looked_for_harm && self.is_needed(run, call, fault_position);
-                Some(if may_hide_harm { Doubt::Inconclusive } else { Doubt::ToleratedUnlessStrict })
-            }
-        }
     }
 
     /// Returns why a command that exceeded the timeout would have waited forever, if its calls show that.
@@ -206,7 +143,7 @@ impl<'o> VerdictRules<'o> {
         let is_repetition = |call: &&ObservedCall| call.has_parameters_of(faulted_call);
         match fault {
             // The client still waits for a response that never comes.
-            Fault::Silence if !faulted_call.exchange.has_ended => Some(Cause::NoTimeout),
+            Fault::Silence if faulted_call.exchange.calls_at_end.is_none() => Some(Cause::NoTimeout),
             // No retry cures these faults.
             Fault::KeyDisabled | Fault::SessionExpired => Some(Cause::EndlessRetry),
             // Waiting for the end of an outage can be intended, so it counts only where the user asks about harm.
@@ -249,8 +186,9 @@ impl<'o> VerdictRules<'o> {
         }
     }
 
-    fn harm_shown_by_calls(&self, run: &CommandRun, case: &PlannedCase, fault_position: usize) -> Option<Cause> {
+    fn harm_shown_by_calls(&self, run: &CommandRun, case: &PlannedCase, lost: &LostCalls<'_>) -> Option<Cause> {
         let call = &case.call;
+        let fault_position = lost.fault_position;
         let calls = &run.observations.calls;
         let operation = call.operation();
 
@@ -258,7 +196,7 @@ impl<'o> VerdictRules<'o> {
             return Some(Cause::UnreadPage(operation));
         }
 
-        let claims_false_success = run.reports_success() && self.lacks_needed_work(run, call, fault_position);
+        let claims_false_success = matches!(lost.account(), Account::Ignored);
         // A burst throttles only for a while, so some later call should have succeeded.
         let has_not_recovered =
             case.fault == Fault::Burst && calls[fault_position..].iter().all(|call| !call.exchange.succeeded);
@@ -277,146 +215,42 @@ impl<'o> VerdictRules<'o> {
         }
     }
 
-    /// Returns whether the command needed the faulted call, and neither that call nor a substitute succeeded.
-    fn lacks_needed_work(&self, run: &CommandRun, call: &PlannedCall, fault_position: usize) -> bool {
-        self.is_left_undone(run, call, fault_position) && self.is_needed(run, call, fault_position)
-    }
-
-    /// Returns whether the command cannot do its work without the faulted call.
-    fn is_needed(&self, run: &CommandRun, call: &PlannedCall, fault_position: usize) -> bool {
-        let calls = &run.observations.calls;
-        let kind = properties(calls[fault_position].summary.operation);
-        if kind.uses_key() {
-            return true;
+    /// Returns the error with which another Region has rejected the command's attempt to fail over.
+    fn failed_failover(&self, run: &CommandRun, case: &PlannedCase, lost: &LostCalls<'_>) -> Option<Cause> {
+        // A brief fault, such as a slow transition, can cause errors in other Regions without any failover.
+        let is_lasting =
+            case.fault.is_lasting() && case.call.parent.as_ref().is_none_or(|case| case.fault.is_lasting());
+        let observations = &run.observations;
+        let faulted = &observations.calls[lost.fault_position];
+        if !is_lasting || !case.call.usually_succeeds || faulted.exchange.succeeded {
+            return None;
+        }
+        if run.succeeded() && !lost.is_left_undone(lost.fault_position) {
+            return None;
         }
 
-        // The other calls of error handling, such as a cleanup, are often only an attempt. A short page is no error, so
-        // the call for the next page does not count as error handling.
-        let handles_error = call.parent.as_ref().is_some_and(|parent| parent.fault != Fault::ShortPage);
-        if handles_error || kind.work == Work::GeneratesRandom {
-            return false;
-        }
-        // The `properties` table marks the writes whose failure a program must not ignore, such as ReplicateKey.
-        if kind.is_essential_write {
-            return true;
-        }
+        let end = lost.test_calls(lost.fault_position).end;
+        let shape = |call: &ObservedCall| case.call.matcher.stable_values.shape(call);
+        let rejection = observations.errors_since_fault.iter().rfind(|error| {
+            let call = &observations.calls[error.position];
+            let is_rejected = !error.is_injected && error.error.request_id.is_some();
+            if !is_rejected || !(lost.fault_position..end).contains(&error.position) {
+                return false;
+            }
 
-        // Any other call, such as a lookup, is optional if the command reports the failure, or goes on to use a key.
-        let is_key_use = |call: &ObservedCall| call.exchange.succeeded && properties(call.summary.operation).uses_key();
-        !self.usual_warnings.has_new(&run.output) && !calls[fault_position..].iter().any(is_key_use)
-    }
-
-    /// Returns whether the fault has failed the call, and neither a retry nor a substitute has done its work.
-    fn is_left_undone(&self, run: &CommandRun, call: &PlannedCall, fault_position: usize) -> bool {
-        let stable_values = &call.matcher.stable_values;
-        call.usually_succeeds
-            && self.has_lost_call(run, stable_values, fault_position)
-            && !self.has_substitute(run, stable_values, fault_position)
-    }
-
-    /// Returns whether the faulted call, or a later one of its shape, failed and was never made up for.
-    ///
-    /// The calls of a loop have one shape, so the success of one says nothing about another. A failed call is lost if
-    /// it was never repeated successfully. A repetition can have other data, such as a new nonce, so the command must
-    /// also have fewer successes than without faults.
-    fn has_lost_call(&self, run: &CommandRun, stable_values: &StableValues, fault_position: usize) -> bool {
-        let calls = &run.observations.calls;
-        let own_shape = stable_values.shape(&calls[fault_position]);
-        let has_own_shape = |other: &ObservedCall| stable_values.shape(other) == own_shape;
-
-        // Look for a failed call of that shape that no later call repeats successfully.
-        let is_lost = |position: usize| {
-            let failed = &calls[position];
-            // The same call in a later test is no retry.
-            let end = run.observations.tests.test_of(position).map_or(calls.len(), |test| test.calls.end);
-            let is_repeated =
-                calls[position..end].iter().any(|other| other.exchange.succeeded && other.repeats(failed));
-            !is_repeated && has_own_shape(failed)
-        };
-        if !(fault_position..calls.len()).any(|position| !calls[position].exchange.succeeded && is_lost(position)) {
-            return false;
-        }
-
-        // Compare the successes. A call that only a parent's fault leads to has no usual count, and must succeed once.
-        let successes = calls.iter().filter(|other| other.exchange.succeeded && has_own_shape(other)).count();
-        let usual_successes = self.usual_successes.get(&own_shape).copied().unwrap_or(0).max(1);
-        successes < usual_successes
-    }
-
-    /// Returns whether another call has done the work of the faulted one, in another Region or as a fallback.
-    fn has_substitute(&self, run: &CommandRun, stable_values: &StableValues, fault_position: usize) -> bool {
-        let calls = &run.observations.calls;
-        let own = &calls[fault_position];
-        calls.iter().enumerate().filter(|(_, other)| other.exchange.succeeded).any(|(position, other)| {
-            // A call is new if the command does not make it without faults.
-            let is_new = !self.usual_successes.contains_key(&stable_values.shape(other));
-            let is_elsewhere = other.summary.operation == own.summary.operation
-                && other.summary.region != own.summary.region
-                && is_same_work_elsewhere(other, own, is_new);
-            let is_fallback = position > fault_position && is_new && can_replace(other, own);
-            is_elsewhere || is_fallback
-        })
-    }
-}
-
-/// Returns whether the same operation in another Region does the work of a failed call. That call `is_new` if the
-/// command does not make it without faults.
-fn is_same_work_elsewhere(other: &ObservedCall, failed: &ObservedCall, is_new: bool) -> bool {
-    let operation = failed.summary.operation;
-    if operation.is_write() {
-        // A write changes its own Region, unless it follows the primary of a multi-Region key and changes them all.
-        let changes_family = properties(operation).needs_primary || operation == Operation::UpdatePrimaryRegion;
-        let is_multi_region = failed.summary.key.as_ref().is_some_and(|key| key.starts_with("mrk-"));
-        return is_new && changes_family && is_multi_region && other.summary.key == failed.summary.key;
-    }
-
-    // A call that the command always makes is a redundant copy only if it has the same data.
-    is_new || (failed.exchange.data_hash.is_some() && other.exchange.data_hash == failed.exchange.data_hash)
-}
-
-/// Returns whether a fallback can do the work of a failed call. A lookup in an error handler does not do the work of a
-/// cryptographic operation or of a write.
-fn can_replace(fallback: &ObservedCall, failed: &ObservedCall) -> bool {
-    let fallback_kind = properties(fallback.summary.operation);
-    if properties(failed.summary.operation).uses_key() {
-        fallback_kind.uses_key() || fallback_kind.work == Work::ExportsKey
-    } else if failed.summary.operation.is_write() {
-        can_replace_write(&fallback.summary, &failed.summary)
-    } else {
-        // Any new call may replace another kind of call, such as a lookup.
-        true
-    }
-}
-
-/// Returns whether a fallback can do the work of a failed write. A write in another Region never does.
-fn can_replace_write(fallback: &CallSummary, failed: &CallSummary) -> bool {
-    use Operation::*;
-
-    let fallback_kind = properties(fallback.operation);
-    let is_same_region = fallback.region == failed.region;
-    // RetireGrant with a grant token names no key.
-    let is_same_key = is_same_region && fallback.key.as_ref().zip(failed.key.as_ref()).is_none_or(|(a, b)| a == b);
-    let stops_key = |call: &CallSummary| {
-        matches!(call.operation, Kms(DeleteImportedKeyMaterial | DisableKey | ScheduleKeyDeletion))
-    };
-    let ends_grant = |call: &CallSummary| matches!(call.operation, Kms(RetireGrant | RevokeGrant));
-
-    match failed.operation {
-        // Access that was to end remains, unless another call ends it.
-        _ if stops_key(failed) => is_same_key && stops_key(fallback),
-        _ if ends_grant(failed) => is_same_key && (stops_key(fallback) || ends_grant(fallback)),
-        // These writes prepare no use of a key, so a use does not show that they were needless.
-        Kms(
-            DeleteAlias
-            | DeleteCustomKeyStore
-            | DisableKeyRotation
-            | DisconnectCustomKeyStore
-            | EnableKeyRotation
-            | PutKeyPolicy
-            | RotateKeyOnDemand
-            | UntagResource,
-        ) => is_same_region && fallback_kind.is_essential_write,
-        _ => fallback_kind.uses_key() || (is_same_region && fallback.operation.is_write()),
+            // A clean-up or a later step in another Region is no failover, although the fault may have broken it.
+            let is_new = !self.usual_successes.contains_key(&shape(call));
+            let is_failover = call.summary.region != faulted.summary.region
+                && (call.summary.operation == faulted.summary.operation
+                    || is_new && !call.summary.operation.is_write());
+            let usually_fails =
+                self.usual.calls.iter().any(|usual| !usual.exchange.succeeded && shape(usual) == shape(call));
+            let later_calls = &observations.calls[error.position..end];
+            let has_recovered = later_calls.iter().any(|later| later.exchange.succeeded && later.has_target_of(call));
+            is_failover && !usually_fails && !has_recovered
+        })?;
+        let operation = observations.calls[rejection.position].summary.operation;
+        Some(Cause::FailoverRejected { operation, error: rejection.error.name.clone() })
     }
 }
 

@@ -74,7 +74,7 @@ fn only_a_replay_prints_the_commands_output() {
     let dir = tempfile::tempdir().unwrap();
     let script = "kms ListKeys {} >/dev/null || { echo Traceback >&2; exit 1; }";
 
-    let exploration = explore(dir.path(), &["--call=ListKeys", "--fault=outage"], script);
+    let exploration = explore(dir.path(), &["--call=ListKeys", "--fault=outage", "--may-fail"], script);
     assert_eq!(exploration.code, 0, "{}", exploration.text);
     assert!(!exploration.text.contains("Traceback"), "{}", exploration.text);
 
@@ -95,8 +95,8 @@ alias="{\"AliasName\":\"alias/app\",\"TargetKeyId\":\"$key\"}"
 kms CreateAlias "$alias" || { sleep 0.25; kms CreateAlias "$alias"; } || exit 1
 for _ in 1 2 3; do kms Encrypt '{"KeyId":"alias/app","Plaintext":"c2VjcmV0"}' >/dev/null || { echo '<script>&'; exit 1; }; done
 "#;
-    let exploration =
-        explore(dir, &["--output=r.html", "--junit=r.xml", "--fault=throttle,error-after,stale-read,outage"], script);
+    let flags = ["--output=r.html", "--junit=r.xml", "--fault=throttle,error-after,stale-read,outage", "--may-fail"];
+    let exploration = explore(dir, &flags, script);
     let expected = [
         "a retry of CreateKey leaves a duplicate key",
         "a retry of CreateAlias fails with AlreadyExistsException",
@@ -147,8 +147,8 @@ rotated() { kms ListKeyRotations "$key" | grep -q ON_DEMAND; }
         ("until rotated; do :; done", 0, "passed"),
         (r#"[ "$(material)" != "$old" ]"#, 1, "failed"),
         (r#"while [ "$(material)" = "$old" ]; do :; done"#, 0, "passed"),
-        ("true", 0, "no-effect"),
-        (r#""$KEYRUM_BIN" test settle && rotated"#, 0, "no-effect"),
+        ("true", 3, "no-effect"),
+        (r#""$KEYRUM_BIN" test settle && rotated"#, 3, "no-effect"),
     ] {
         let exploration = explore(directory.path(), &flags, &format!("{rotate}{script_end}"));
         assert_eq!(exploration.code, code, "{script_end}: {}", exploration.text);
@@ -170,6 +170,7 @@ fn an_incomplete_exploration_is_inconclusive() {
         ("--fault=throttle", format!("{count_runs} kms ListKeys {{}}; ((runs < 2))"), "succeeded once"),
         ("--fault=throttle", format!("{count_runs} ((runs > 2)) || kms ListKeys {{}}"), "never injected"),
         ("--fault=throttle", format!("{count_runs} kms ListKeys {{}} || ((runs > 3))"), "should confirm it"),
+        ("--fault=throttle", r#"kms ListKeys {}; "$KEYRUM_BIN" test calls"#.to_owned(), "Nothing was explored"),
         ("--check=false", "kms ListKeys {}".to_owned(), "the --check command failed"),
         ("--budget=3s", "kms ListKeys {} || sleep 600".to_owned(), "budget ran out"),
     ] {
@@ -203,7 +204,7 @@ assume() {
 }
 assume || exit 1
 retry ListKeys {} || { [[ -e renews ]] && assume && kms ListKeys {}; }"#;
-    let flags = ["--fault=throttle,session-expired"];
+    let flags = ["--fault=throttle,session-expired", "--may-fail"];
     let exploration = explore(directory.path(), &flags, script);
     assert_eq!(exploration.titles(), ["a transient error is not retried"], "{}", exploration.text);
     assert_eq!(exploration.verdict(0, "throttle"), "failed");
@@ -230,12 +231,12 @@ fn only_the_command_runs_as_the_role() {
     assert_eq!(exploration.verdict(0, "reset"), "passed", "{}", exploration.text);
 }
 
-/// Catches a failed assertion that a check turns into a safe case, an unclear case that fails an exploration with a
-/// check, a default that is not strict, and a report without the assertion.
+/// Catches a plain command's failure that passes without evidence, an unclear case that fails an exploration with a
+/// check, a default that is not strict, and a report that lacks the failure or does not begin with the remedy.
 #[test]
-fn an_unclear_case_with_a_check_passes_only_if_not_strict() {
+fn the_failure_of_a_plain_command_is_unclear() {
     let directory = tempfile::tempdir().unwrap();
-    let script = "kms CreateKey {} >/dev/null || { echo AssertionError: no key; exit 1; }";
+    let script = "kms CreateKey {} >/dev/null || { echo 'orders_test.go:18: no key'; exit 1; }";
     // The flag may be repeated.
     for (flags, code) in [(&[][..], 3), (&["--strict", "--strict=false"], 0)] {
         let exploration = explore(directory.path(), &[flags, &["--check=true", "--fault=outage"]].concat(), script);
@@ -245,10 +246,93 @@ fn an_unclear_case_with_a_check_passes_only_if_not_strict() {
         assert_eq!(replay.contains("--strict=false"), code == 0, "{replay}");
 
         let text = &exploration.text;
-        assert!(text.contains("  | AssertionError: no key") && text.contains(&format!("Replay: {replay}")), "{text}");
-        assert_eq!(text.matches("merely expects").count(), 1, "{text}");
-        assert_eq!(text.contains("1 case is unclear: fix the application"), code == 3, "{text}");
+        assert!(
+            text.contains("  | orders_test.go:18: no key") && text.contains(&format!("Replay: {replay}")),
+            "{text}"
+        );
+        assert_eq!(text.lines().take(2).any(|line| line.contains("pass --may-fail")), code == 3, "{text}");
     }
+
+    let declared = explore(directory.path(), &["--may-fail", "--fault=outage"], script);
+    let case = &declared.json["calls"][0]["cases"]["outage"];
+    assert_eq!((declared.code, case["verdict"].as_str()), (0, Some("no-failover")), "{}", declared.text);
+    assert!(case["replay"].as_str().unwrap().contains("--may-fail"), "{case}");
+}
+
+/// A test package for Bash, written from `docs/reference/test-protocol.md`. `route NAME BODY` prints the response, `tell
+/// NAME FIELDS` adds the open test's number, and `facts` describes the error in `$out`.
+const PACKAGE: &str = r#"
+route() {
+  exec 4<>"/dev/tcp/127.0.0.1/${KEYRUM_ENDPOINT##*:}"
+  printf 'POST /_keyrum/%s HTTP/1.0\r\nContent-Length: %d\r\n\r\n%s' "$1" ${#2} "$2" >&4
+  cat <&4
+}
+begin() { test=$(route test/begin "{\"name\":\"stores\",\"language\":\"python\"$1}" | sed -n 's/.*"test":\([0-9]*\).*/\1/p'); }
+tell() { route "test/$1" "{\"test\":$test,$2}" | grep -q '^HTTP/1.. 200' || exit 9; }
+facts() {
+  local id=$(sed -n 's/^x-amzn-requestid: \([0-9a-f-]*\).*/\1/Ip' <<<"$out")
+  [[ $id ]] && echo "\"request_ids\":[\"$id\"]" || echo '"unanswered":true'
+}
+fail() { tell error "\"kind\":\"failure\",$1"; tell end '"outcome":"failed"'; }
+pass() { tell end '"outcome":"passed"'; }
+"#;
+
+/// Catches a request ID or a lost response that is not linked to its fault, and a failure without a link that passes or
+/// lacks the remedy in its language.
+#[test]
+fn a_reported_failure_is_safe_only_with_a_link_to_the_fault() {
+    let flags = ["--fault=key-disabled,burst,outage,outage-refused", "--check=true", "--may-fail"];
+    let script = |facts: &str| format!("{PACKAGE}begin; out=$(encrypt) || {{ fail {facts}; exit 1; }}; pass");
+
+    let linked = explore_with_key(&flags, &script(r#""$(facts)""#));
+    let verdicts = ["key-disabled", "burst", "outage", "outage-refused"].map(|fault| linked.verdict(0, fault));
+    assert_eq!(verdicts, ["failed-safely", "failed-safely", "no-failover", "no-failover"], "{}", linked.text);
+
+    let unlinked = explore_with_key(&flags, &script(r#"'"message":"StoreError","location":"app.py:7"'"#));
+    assert!(unlinked.code == 3 && unlinked.text.contains("4 unclear"), "{}", unlinked.text);
+    for line in ["  | StoreError\n", "  Code:   app.py:7\n", "`raise AppError(...) from error`"] {
+        assert_eq!(unlinked.text.matches(line).count(), 1, "{line}: {}", unlinked.text);
+    }
+}
+
+/// Catches a test's retry that hides its failure, and a set-up phase whose calls get faults.
+#[test]
+fn a_retried_test_hides_no_finding() {
+    let script = r#"
+attempt() {
+  begin ',"phase":"setup"'; kms CreateKey {} >/dev/null; tell phase '"phase":"body"'
+  out=$(encrypt) && pass || { fail "$(facts)"; false; }
+}
+attempt || attempt"#;
+    let exploration = explore_with_key(&["--fault=throttle"], &format!("{PACKAGE}{script}"));
+    assert_eq!(exploration.titles(), ["a transient error is not retried"], "{}", exploration.text);
+    assert_eq!(exploration.json["calls"].as_array().unwrap().len(), 1, "{}", exploration.text);
+}
+
+/// Catches a `begin` that does not restore its state or that resets an open test, an invariant that is checked while
+/// the key is still disabled, and a notice about the explorer's own fault.
+#[test]
+fn the_test_routes_work_as_on_a_cluster() {
+    let script = r#"
+aliases() { AGENT=keyrum-setup kms ListAliases {} | grep -c alias/app; }
+snapshot=$(route snapshots '' | sed -n 's/.*"snapshot":"\([^"]*\)".*/\1/p')
+for from in initial "$snapshot"; do
+  AGENT=keyrum-setup kms DeleteAlias '{"AliasName":"alias/app"}' >/dev/null || exit 2
+  begin ",\"from\":\"$from\""; [[ $(aliases) == 1 ]] || exit 3
+  route test/begin {} | grep -q '^HTTP/1.. 409' || exit 4
+  pass
+done
+route test/end "{\"test\":$test}" | grep -q '^HTTP/1.. 404' || exit 5
+route test/begin '{"from":"missing"}' | grep -q '^HTTP/1.. 404' || exit 6
+
+begin
+out=$(encrypt) || tell error "\"kind\":\"caught\",$(facts)"
+tell phase '"phase":"invariants"'; encrypt >/dev/null || exit 7
+route review {} | grep -q '"notices":\[\]' || exit 8
+pass"#;
+    let exploration = explore_with_key(&["--fault=key-disabled,outage"], &format!("{PACKAGE}{script}"));
+    let verdicts = ["key-disabled", "outage"].map(|fault| exploration.verdict(0, fault));
+    assert_eq!(verdicts, ["passed"; 2], "{}", exploration.text);
 }
 
 /// Catches a key policy that stops the explorer's own changes, so that the cases pass without their faults.
@@ -272,14 +356,14 @@ fn no_policy_stops_the_faults_of_an_operator() {
     assert_eq!(verdicts, ["harm", "passed", "passed"], "{}", exploration.text);
 }
 
-/// Catches a fault that could not be injected and leaves a pass, and a key that cannot rotate and leaves none.
+/// Catches a fault that could not be injected and leaves a pass, and a key that cannot rotate and is taken for one.
 #[test]
 fn a_failed_injection_is_inconclusive() {
     let directory = tempfile::tempdir().unwrap();
     let rotate = r#"for _ in {1..25}; do kms RotateKeyOnDemand '{"KeyId":"'$key'"}'; "$KEYRUM_BIN" test settle; done"#;
     let rsa = r#"{"KeySpec":"RSA_2048","KeyUsage":"ENCRYPT_DECRYPT"}"#;
     for (key, preparation, algorithm, expected) in
-        [("{}", rotate, "SYMMETRIC_DEFAULT", (3, "not-injected")), (rsa, "", "RSAES_OAEP_SHA_1", (0, "no-effect"))]
+        [("{}", rotate, "SYMMETRIC_DEFAULT", (3, "not-injected")), (rsa, "", "RSAES_OAEP_SHA_1", (3, "no-effect"))]
     {
         let setup = format!("{PRELUDE}key=$(kms CreateKey '{key}' | id); echo $key >key; {preparation}");
         std::fs::write(directory.path().join("setup.sh"), setup).unwrap();
@@ -375,6 +459,7 @@ fn harm_is_a_finding_and_its_repair_is_not() {
             "the command stops at a truncated page of ListKeys",
         ),
     ] {
+        let flags = &[flags, &["--may-fail"]].concat();
         let exploration = explore_with_key(flags, buggy);
         assert_eq!(exploration.titles(), [title], "{}", exploration.text);
         let exploration = explore_with_key(flags, repaired);
@@ -459,7 +544,7 @@ fn the_progress_names_a_running_case() {
 /// all of its cases.
 fn assert_evidence_adds_up(check: &str, explore: impl Fn(&[&str]) -> ExplorationOutput) {
     let findings = |flags: &[&str]| {
-        let exploration = explore(flags);
+        let exploration = explore(&[flags, &["--may-fail"]].concat());
         assert_ne!(exploration.code, 3, "{}", exploration.text);
         let findings = exploration.json["findings"].as_array().unwrap().iter();
         let cases = findings.flat_map(|finding| {
@@ -553,15 +638,15 @@ fn the_bugs_of_the_examples_are_found() {
     if !keyrum_prerequisites::boto3() {
         return;
     }
-    let must_fail_over = "--must-fail-over";
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     for (example, flags, title) in [
         ("examples/retry.py", "--fault=error-after", "a retry of CreateKey leaves a duplicate key"),
         ("examples/failover.py", "--fault=outage", "after a failover, Decrypt fails with IncorrectKeyException"),
     ] {
-        let exploration = explore_command(&root, &[flags, must_fail_over], &["python3", example]);
+        let exploration = explore_command(&root, &[flags, "--may-fail"], &["python3", example]);
         assert_eq!((exploration.code, exploration.titles()), (1, vec![title]), "{}", exploration.text);
-        let repaired = explore_command(&root, &[flags, must_fail_over], &["python3", example, "--repaired"]);
+        let repaired =
+            explore_command(&root, &[flags, "--may-fail", "--must-fail-over"], &["python3", example, "--repaired"]);
         assert_eq!(repaired.code, 0, "{}", repaired.text);
     }
 }

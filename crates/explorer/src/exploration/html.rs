@@ -96,7 +96,7 @@ fn finding_section(finding: &Finding) -> String {
 
 /// Returns the section that shows where a test failed in unclear cases.
 fn unclear_section(group: &UnclearCases<'_>) -> String {
-    let details = details(&group.assertion.evidence(), &group.cases, group.replay);
+    let details = details(&group.first.unclear_evidence(), &group.cases, &group.first.replay);
     format!("<section><h3>{}</h3>\n{details}</section>\n", UnclearCases::TITLE)
 }
 

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 
 use keyrum_lab::report::Html;
 
-use super::{Case, Exploration, FailedAssertion, Verdict};
+use super::{Case, Exploration, Verdict};
 
 impl Exploration {
     /// Returns the exploration as a JUnit file. A case with a finding is a failure. A case passes only if the command
@@ -40,7 +40,7 @@ impl Exploration {
                 None if matches!(case.verdict, Verdict::Passed | Verdict::FailedSafely) => String::new(),
                 None => {
                     skipped += 1;
-                    let mut details: Vec<_> = case.assertion.iter().flat_map(FailedAssertion::evidence).collect();
+                    let mut details = case.unclear_evidence();
                     details.push(case.replay.clone());
                     element("skipped", &skip_reason(case), &details.join("\n"))
                 }

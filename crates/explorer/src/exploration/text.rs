@@ -18,17 +18,26 @@ const WIDTH: usize = 100;
 /// [`columns`] takes arrays. Unused cells at the end of a row print nothing.
 const COLUMNS: usize = Fault::ALL.len() + 2;
 
+/// The first lines of the report, if a command without reported tests has unclear cases.
+const PLAIN_COMMAND_ADVICE: &str = "\
+Cases are unclear because the command failed under a lasting fault, and its exit status does not say why.
+If it checks nothing itself, as with an application, pass --may-fail. If it is a test, use Keyrum's package for
+Python, Node.js or Rust, or the test protocol, which reports why it failed.";
+
 impl fmt::Display for Exploration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.lacks_may_fail() {
+            writeln!(f, "{PLAIN_COMMAND_ADVICE}\n")?;
+        }
         if !self.calls.is_empty() {
             writeln!(f, "{}", self.matrix())?;
         }
         for finding in &self.findings {
             writeln!(f, "{finding}")?;
         }
-        for UnclearCases { assertion, replay, cases } in self.unclear_cases() {
+        for UnclearCases { first, cases } in self.unclear_cases() {
             writeln!(f, "{}", UnclearCases::TITLE)?;
-            write_details(f, &assertion.evidence(), &cases, replay)?;
+            write_details(f, &first.unclear_evidence(), &cases, &first.replay)?;
             writeln!(f)?;
         }
         if !self.findings.is_empty() {

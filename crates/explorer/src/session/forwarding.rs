@@ -38,9 +38,11 @@ impl Forwarder for ClusterForwarder {
     ) -> BoxFuture<'_, Result<Response<RelayedBody>, Response<Full<Bytes>>>> {
         Box::pin(async move {
             let interceptor = self.current.as_ref().and_then(|current| lock(&current.interceptor).upgrade());
-            if let Some(faults) = interceptor.and_then(|interceptor| interceptor.forwarded_faults(&parts))
+            if let Some(interceptor) = interceptor
+                && let Some(faults) = interceptor.forwarded_faults(&parts)
                 && let Some(failure) = self.cluster.outage_response(&faults, &parts, &mut body, id).await
             {
+                interceptor.record_forwarded_failure(&failure, id);
                 return Err(failure);
             }
 

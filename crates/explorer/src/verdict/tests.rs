@@ -6,17 +6,22 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::Arc;
 
+use keyrum_control::test_protocol::{BeginRequest, TestNumber};
 use keyrum_lab::experiment::OutputLine;
 use keyrum_server::ApiAction;
+use keyrum_types::Operation;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::doubt::{Doubt, Reason};
 use crate::identity::RunTracker;
-use crate::observations::{Action, RunObservations};
+use crate::observations::{Action, RequestError};
+use crate::reported_error::ReportedError;
 use crate::session::Orphan;
-use crate::test_reports::TestEvent;
 
 const FIRST_REGION: &str = "us-east-1";
+const NO_RESPONSE: &str = "no response";
 
 /// One row of the table, with the headings above it.
 #[derive(Clone, Copy, Default)]
@@ -37,6 +42,7 @@ struct SecondFault<'t> {
 struct Judgment {
     verdict: Verdict,
     causes: Vec<Cause>,
+    doubt: Option<Doubt>,
     is_tolerated: bool,
     /// Whether the first cause is attributed to the test's own body.
     is_test_setup: bool,
@@ -82,7 +88,7 @@ impl Row<'_> {
         }
         if self.runs == "no run" {
             let verdict = verdict_before_run(&case.call);
-            return Judgment { verdict, causes: Vec::new(), is_tolerated: false, is_test_setup: false };
+            return Judgment { verdict, causes: Vec::new(), doubt: None, is_tolerated: false, is_test_setup: false };
         }
 
         let mut runs = self.runs.split("; ").map(|script| ScriptedRun::play(script, Some(&case)));
@@ -91,9 +97,10 @@ impl Row<'_> {
         if let Some(second) = runs.next() {
             verdict = rules.confirm(verdict, rules.verdict(&second, &case).0, &second);
         }
-        let is_tolerated = verdict == Verdict::Unclear && rules.tolerates_unclear(&first, &case);
+        let doubt = if verdict == Verdict::Unclear { rules.doubt(&first, &case) } else { None };
+        let is_tolerated = doubt.as_ref().is_some_and(|doubt| rules.tolerates(doubt));
         let is_test_setup = causes.first().is_some_and(|cause| cause.test_line(&first).is_some());
-        Judgment { verdict, causes, is_tolerated, is_test_setup }
+        Judgment { verdict, causes, doubt, is_tolerated, is_test_setup }
     }
 }
 
@@ -102,6 +109,7 @@ fn parse_flags(case: &str) -> ExploreOptions {
     for flag in case.split(" --").skip(1) {
         match flag.split_once('=').unwrap_or((flag, "*")) {
             ("check", _) => options.check = Some("check".to_owned()),
+            ("may-fail", _) => options.may_fail = true,
             ("strict", "false") => options.strict = false,
             ("port", port) => options.port = Some(port.parse().unwrap()),
             ("must-fail-over", pattern) => options.must_fail_over.push(pattern.parse().unwrap()),
@@ -127,6 +135,9 @@ fn parse_operation(name: &str) -> ApiAction {
 struct ScriptedRun<'t> {
     script: &'t str,
     run: CommandRun,
+    /// The open tests. A step concerns the last one.
+    open: Vec<TestNumber>,
+    tests_begun: TestNumber,
 }
 
 impl<'t> ScriptedRun<'t> {
@@ -138,7 +149,7 @@ impl<'t> ScriptedRun<'t> {
             tracker.record_success(None, &creation, &Value::Null);
         }
 
-        let mut scripted = Self { script, run: CommandRun::default() };
+        let mut scripted = Self { script, run: CommandRun::default(), open: Vec::new(), tests_begun: 0 };
         scripted.run.observations = RunObservations::new(tracker, case);
         for step in script.split(", ") {
             scripted.step(&Vec::from_iter(step.split_whitespace()));
@@ -156,25 +167,29 @@ impl<'t> ScriptedRun<'t> {
             ["timeout"] => run.status = None,
             ["sleep", seconds] => run.duration += Duration::from_secs(seconds.parse().unwrap()),
             ["print", ref text @ ..] => {
-                let line = text.join(" ").replace("(pytest) ", "E   ");
-                run.output.push(OutputLine { at_us: 0, error: false, line });
+                run.output.push(OutputLine { at_us: 0, error: false, line: text.join(" ") });
             }
 
             ["own", ref call @ ..] => {
                 self.step(call);
                 self.run.observations.calls.last_mut().unwrap().exchange.test_line = Some("test.py:1".to_owned());
             }
-            ["start", "test"] => self.test_event(TestEvent::Start),
-            ["end", "test"] => self.step(&["end", "test", "with", "0", "invariants"]),
-            ["end", "test", "with", count, "invariant" | "invariants"] => {
-                self.test_event(TestEvent::End { name: "test".to_owned(), invariants: count.parse().unwrap() });
+            ["start", "test"] => self.step(&["start", "test", "first"]),
+            ["start", "test", name] => {
+                self.tests_begun += 1;
+                self.open.push(self.tests_begun);
+                let request = BeginRequest { name: name.to_owned(), ..BeginRequest::default() };
+                observations.tests.begin(self.tests_begun, &request, observations.calls.len());
             }
-            ["report", "violation", name] => self.report(json!({ "kind": "violation", "invariant": name })),
-            ["report", "child-failed", started_ms] => {
-                self.report(json!({ "kind": "child-failed", "started_ms": started_ms.parse::<u64>().unwrap() }));
+            ["enter", phase] => {
+                let request = parse(json!({ "test": self.open.last(), "phase": phase }));
+                assert!(observations.tests.enter(&request, run.duration).is_ok(), "{}", self.script);
             }
-            ["report", kind] => self.report(json!({ "kind": kind })),
-            ["run", "invariant"] => observations.record_invariant(),
+            ["report", kind, ref facts @ ..] => self.report(kind, facts),
+            [verb @ ("pass" | "fail" | "skip" | "end"), "test"] => self.end_test(verb, 0),
+            [verb, "test", "with", count, "invariant" | "invariants"] => self.end_test(verb, count.parse().unwrap()),
+            ["S3", "fails"] => observations.fail_forwarded_request(answered("ServiceUnavailable", "S3")),
+            ["S3", "is", "reset"] => observations.fail_forwarded_request(RequestError::unanswered(NO_RESPONSE)),
             ["count", "calls"] => observations.mark_counted(),
             ["reset", "cluster"] => observations.reset(),
 
@@ -194,18 +209,51 @@ impl<'t> ScriptedRun<'t> {
         }
     }
 
-    fn test_event(&mut self, event: TestEvent) {
+    fn end_test(&mut self, verb: &str, invariants: usize) {
+        let outcome = match verb {
+            "pass" => Some("passed"),
+            "fail" => Some("failed"),
+            "skip" => Some("skipped"),
+            _ => None,
+        };
+        let request = parse(json!({ "test": self.open.pop(), "outcome": outcome, "invariants": invariants }));
         let observations = &mut self.run.observations;
-        observations.tests.record(event, observations.calls.len(), self.run.duration);
+        assert!(
+            observations.tests.end(&request, observations.calls.len(), self.run.duration).is_ok(),
+            "{}",
+            self.script
+        );
     }
 
-    fn report(&mut self, body: Value) {
-        self.run.observations.tests.record_failure(serde_json::from_value(body).unwrap());
+    /// Reports an error with facts such as `of 1 unanswered`. The header of the table lists them.
+    fn report(&mut self, kind: &str, mut facts: &[&str]) {
+        let test = *self.open.last().expect(self.script);
+        let mut body = json!({ "test": test, "kind": kind });
+        let operand = |word: &str| serde_json::from_str(word).unwrap_or_else(|_| json!(word));
+        while !facts.is_empty() {
+            let (field, value, length) = match *facts {
+                ["of", ids, ..] => ("request_ids", json!(Vec::from_iter(ids.split('+'))), 2),
+                ["unanswered", ..] => ("unanswered", json!(true), 1),
+                ["comparing", left, right, ..] => ("compared", json!([operand(left), operand(right)]), 3),
+                ["saying", message, ..] => ("message", json!(message), 2),
+                ["named", name, ..] => ("invariant", json!(name), 2),
+                ["in", "cleanup", ..] => ("cleanup", json!(true), 2),
+                [seconds, "s", "ago", ..] => ("age_ms", json!(seconds.parse::<u64>().unwrap() * 1000), 3),
+                _ => panic!("unknown facts {facts:?} in `{}`", self.script),
+            };
+            body[field] = value;
+            facts = &facts[length..];
+        }
+
+        let observations = &mut self.run.observations;
+        let error = ReportedError::new(parse(body), observations, self.run.duration);
+        assert!(observations.tests.add_error(test, error).is_ok(), "{}", self.script);
     }
 
-    /// Describes a call that is written as `[REGION/]OPERATION[(DATA)]`. Every fault can apply to it: a role session
+    /// Describes a call that is written as `[REGION/]OPERATION[(DATA)][#ID]`. Every fault can apply to it: a role session
     /// makes it, with the alias of a multi-Region key.
     fn observe(&self, text: &str) -> ObservedCall {
+        let (text, invocation) = text.split_once('#').map_or((text, None), |(text, id)| (text, Some(id)));
         let (region, request) = text.split_once('/').unwrap_or((FIRST_REGION, text));
         let (operation, data) = request.trim_end_matches(')').split_once('(').unwrap_or((request, ""));
         let mut input = json!({ "KeyId": "alias/app" });
@@ -217,6 +265,7 @@ impl<'t> ScriptedRun<'t> {
 
         let mut call = self.run.observations.tracker.observe(region, parse_operation(operation), "ASIA", &input);
         call.exchange.at = self.run.duration;
+        call.exchange.invocation = invocation.map(str::to_owned);
         call.exchange.body_hash = data.into();
         call.exchange.data_hash = (!data.is_empty()).then(|| data.into());
         call.exchange.can_shorten_page = operation.starts_with("List");
@@ -227,6 +276,12 @@ impl<'t> ScriptedRun<'t> {
         let call = self.observe(text);
         let operation = call.summary.operation;
         let observations = &mut self.run.observations;
+        if observations.is_in_setup() {
+            if let Response::Error(name) = response {
+                observations.fail_setup_call(answered(name, "setup"));
+            }
+            return;
+        }
         let position = observations.calls.len();
         observations.advance_transient(&call);
         let action = observations.record_and_decide(call.clone());
@@ -249,8 +304,20 @@ impl<'t> ScriptedRun<'t> {
         }
         observations.has_unread_page |= action == Action::Inject(Fault::ShortPage);
         observations.keys_created += usize::from(operation == Operation::CreateKey && error.is_none());
+        let error = error.map(|name| match name.as_str() {
+            NO_RESPONSE | "Timeout" => RequestError::unanswered(&name),
+            _ => answered(&name, &(position + 1).to_string()),
+        });
         observations.end_call(position, error, self.run.duration);
     }
+}
+
+fn parse<T: DeserializeOwned>(body: Value) -> T {
+    serde_json::from_value(body).unwrap()
+}
+
+fn answered(name: &str, request_id: &str) -> RequestError {
+    RequestError { name: name.to_owned(), message: "KMS-message".to_owned(), request_id: Some(request_id.to_owned()) }
 }
 
 enum Response<'t> {
@@ -269,7 +336,7 @@ fn injected_error(action: Action) -> Option<&'static str> {
         Fault::SessionExpired => Some("ExpiredTokenException"),
         Fault::StaleRead => Some("NotFoundException"),
         Fault::Outage => Some("ServiceUnavailable"),
-        Fault::Reset | Fault::OutageRefused | Fault::Silence => Some("no response"),
+        Fault::Reset | Fault::OutageRefused | Fault::Silence => Some(NO_RESPONSE),
         Fault::SlowTransition
         | Fault::ShortPage
         | Fault::AliasMoved
@@ -284,8 +351,9 @@ fn injected_error(action: Action) -> Option<&'static str> {
 fn each_run_gets_its_verdict() {
     let mut mismatches = Vec::new();
     for row in rows(&read_table()) {
-        let Judgment { verdict, causes, is_tolerated, is_test_setup } = row.judge();
+        let Judgment { verdict, causes, doubt, is_tolerated, is_test_setup } = row.judge();
         let mut details: Vec<String> = causes.iter().map(Cause::title).collect();
+        details.extend(doubt.map(|doubt| format!("{:?}", doubt.reason).split('(').next().unwrap().to_owned()));
         details.extend(is_tolerated.then(|| "tolerated".to_owned()));
         details.extend(is_test_setup.then(|| "test set-up".to_owned()));
         let separator = if details.is_empty() { "" } else { ": " };
@@ -330,7 +398,7 @@ macro_rules! assert_all_occur {
     };
 }
 
-/// Catches a verdict or a cause that no row of the table yields.
+/// Catches a verdict, a cause or a reason for doubt that no row of the table yields.
 #[test]
 fn every_verdict_and_cause_has_a_row() {
     let judgments: Vec<Judgment> = rows(&read_table()).iter().map(Row::judge).collect();
@@ -345,5 +413,10 @@ fn every_verdict_and_cause_has_a_row() {
             FailoverRejected HangAfter NoFailover ExpectsFixedAlias ExpectsFixedMaterial ExpectsFixedPrimary
             ExpectsSinglePage CheckFailedAfter ViolatedInvariant IgnoredFailure NoRecovery UnreadPage NoTimeout
             EndlessRetry StoppedByDisabledKey
+    );
+    assert_all_occur!(
+        judgments.iter().filter_map(|judgment| Some(judgment.doubt.as_ref()?.reason)),
+        Reason: PlainCommand Timeout NoError NoCause Comparison OtherError UncheckedStatus Swallowed LateInvariant
+            CaughtWithoutCause
     );
 }

@@ -63,6 +63,10 @@ pub(crate) struct LabExplore {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = CRYPTOGRAPHIC,
           value_delimiter = ',', value_name = "PATTERN", help_heading = CASES)]
     must_fail_over: Vec<CallPattern>,
+    /// Declare that COMMAND checks nothing itself, so that its failure under a lasting fault, such as an outage, is
+    /// safe. Use this for an application. It excuses no test that a test package reports
+    #[arg(long, overrides_with = "may_fail", help_heading = CASES)]
+    may_fail: bool,
     /// File of accepted findings, with a PATTERN and a fault (or *) on each line. `#` starts a comment
     #[arg(long, value_name = "FILE", help_heading = CASES)]
     accept: Option<PathBuf>,
@@ -143,6 +147,7 @@ impl From<LabExplore> for ExploreOptions {
             repeats: args.repeats.get(),
             must_fail_over: args.must_fail_over,
             accept: args.accept,
+            may_fail: args.may_fail,
             strict: args.strict.unwrap_or(true),
             no_fork: args.no_fork,
             budget: args.budget,

@@ -37,16 +37,16 @@ pub(crate) enum Lab {
     /// Find the KMS failures that break your application, by rerunning it with each failure at each of its calls
     ///
     /// The exit status is 0 if your application succeeded or failed without harm under every fault, 1 if a fault
-    /// exposed a problem in it, and 3 if the result is inconclusive, for example because time ran out.
+    /// exposed a problem in it, and 3 if the result is inconclusive, for example because a failure is unclear.
     #[command(after_help = "Examples:
   # Try every failure at every KMS call of a program
-  keyrum lab explore -- python3 app.py
+  keyrum lab explore --may-fail -- python3 app.py
 
   # Check that no failure leaves plaintext behind
-  keyrum lab explore --check '! grep -s card.4111 export.txt' -- python3 app.py
+  keyrum lab explore --may-fail --check '! grep -s card.4111 export.txt' -- python3 app.py
 
   # Require it to survive a Region outage too, and write an HTML report
-  keyrum lab explore --must-fail-over --output explore.html -- python3 app.py")]
+  keyrum lab explore --may-fail --must-fail-over --output explore.html -- python3 app.py")]
     Explore(Box<super::LabExplore>),
     /// Simulate up to three Regions of up to five nodes, with a deterministic network, disk and clock
     ///
