@@ -162,16 +162,17 @@ async fn check_api_faults(cluster: &ControlledCluster) {
     }
     let id = keys[0]["KeyId"].as_str().unwrap();
     let injected = cluster.run(&format!("fault answer ThrottlingException DescribeKey --key {id}")).await;
-    assert!(injected.starts_with("fault 1:") && !injected.contains("warning"), "{injected}");
+    assert!(injected.starts_with("fault ") && !injected.contains("warning"), "{injected}");
+    let (number, _) = injected.trim_start_matches("fault ").split_once(':').unwrap();
     wait::until_true("throttling", wait::LONG, async || {
         error_of(cluster, "DescribeKey", &keys[0]).await == "ThrottlingException"
     })
     .await;
     cluster.call_until_ok("DescribeKey", &keys[1]).await;
     assert!(cluster.run("fault status").await.contains("ThrottlingException"));
-    cluster.run("fault heal 1").await;
+    cluster.run(&format!("fault heal {number}")).await;
     cluster.call_until_ok("DescribeKey", &keys[0]).await;
-    cluster.assert_rejected("fault heal 1", "there is no fault 1").await;
+    cluster.assert_rejected(&format!("fault heal {number}"), &format!("there is no fault {number}")).await;
 }
 
 /// Catches a misspelled key or Region that selects nothing without a warning, and a warning about one that exists.

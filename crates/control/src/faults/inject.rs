@@ -5,10 +5,6 @@
 //! later clears the fault. The supervisor, which runs the nodes, executes kills, pauses and file corruption.
 //!
 //! An `outage` is two faults with one number: an API fault at the endpoint, and a partition on the Region's nodes.
-//!
-//! Tests often inject an `outage`, `lag` or `hold` fault for one block of code, and clear it by number at the end. The
-//! endpoint therefore reserves the numbers of these faults. If such a number could be reused after a reset of the
-//! cluster, the test could clear an unrelated fault.
 
 use std::collections::BTreeSet;
 
@@ -232,7 +228,6 @@ impl Injection<'_> {
         parts.retain(|(node, _)| running.contains(node));
 
         let number = self.injector.allocate_number(&parts).await?;
-        self.injector.reserve(number).await?;
         let kind = if fault == Fault::Lag { LedgerKind::Lag } else { LedgerKind::Nodes };
         let mut injected = self.describe_fault(number, kind, self.describe(&all_parts));
         injected.nodes = nodes_of(&parts);
