@@ -9,11 +9,13 @@ mod aws_profiles;
 pub mod client_environment;
 pub mod confirm;
 pub mod ephemeral;
+pub mod fixture_environment;
 pub mod identities;
 pub mod leader;
 pub mod no_proxy;
 pub mod own_identity;
 pub mod run_file;
+pub mod user_environment;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -5,21 +5,18 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Once;
 
-use hyper::Uri;
-use keyrum_server::ApiService;
 use keyrum_terminal::output;
 use keyrum_types::Region;
 use tokio::process::Command;
 
-use super::no_proxy::no_proxy_variables;
-use super::own_identity::{OwnIdentity, PROFILE_VARIABLES};
+use super::no_proxy;
+use super::own_identity::OwnIdentity;
+pub use super::user_environment::ENDPOINT_VARIABLE;
+use super::user_environment::{PROFILE_VARIABLES, REGION_VARIABLES, UserEnvironment};
 use crate::role_session::RoleSession;
 
 /// The variable that holds the data directory, so that `keyrum` commands find the cluster of their parent process.
 pub const DATA_VARIABLE: &str = "KEYRUM_DATA";
-
-/// The variable that holds the URL of the endpoint. `keyrum` commands use it unless they are given a data directory.
-pub const ENDPOINT_VARIABLE: &str = "KEYRUM_ENDPOINT";
 
 /// The variable that `keyrum lab explore` sets to the path of its cluster's ready file, which lists the cluster's
 /// addresses. Test packages and `keyrum` commands then use the endpoint in that file.
@@ -28,24 +25,6 @@ pub const EXPLORE_VARIABLE: &str = "KEYRUM_EXPLORE_READY_FILE";
 /// The variable that holds the access key ID of a session that Keyrum has put into the environment. Unlike the user's own
 /// credentials, such a session is not kept for the next command or cluster.
 pub(super) const SESSION_VARIABLE: &str = "KEYRUM_SESSION_KEY";
-
-/// The variables from which AWS clients read their Region. Some clients read only one of them.
-const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
-
-/// The domains of AWS's endpoints in all partitions, which include the FIPS, dual-stack and VPC endpoints.
-const AWS_DOMAINS: [&str; 11] = [
-    ".amazonaws.com",
-    ".amazonaws.com.cn",
-    ".amazonaws.eu",
-    ".amazonwebservices.com",
-    ".amazonwebservices.com.cn",
-    ".amazonwebservices.eu",
-    ".aws",
-    ".aws.scloud",
-    ".ic.gov",
-    ".sgov.gov",
-    ".adc-e.uk",
-];
 
 /// The settings that a child process receives through its environment.
 #[derive(Clone)]
@@ -63,10 +42,11 @@ pub struct ClientEnvironment {
 }
 
 impl ClientEnvironment {
-    /// Adds the Regions of the caller's environment that start on first use, which are those that `admit` returns.
+    /// Adds the Regions of the caller's environment or profile that start on first use, which are those that `admit` returns.
     #[must_use]
     pub fn with_first_use(mut self, admit: impl Fn(&str) -> Option<Region>) -> Self {
-        self.regions.extend(named_regions().iter().filter_map(|name| admit(name)));
+        let user = UserEnvironment::read();
+        self.regions.extend(REGION_VARIABLES.into_iter().filter_map(|variable| admit(user.region_for(variable)?)));
         self
     }
 
@@ -98,101 +78,88 @@ impl ClientEnvironment {
         }
     }
 
-    /// Returns the variables to change in this process's environment, with `None` for those to unset. The caller's
-    /// other emulator is kept, and so is its Region if the cluster has that Region.
+    /// Returns the variables to change in this process's environment, with `None` for those to unset.
     pub fn variables(&self) -> Vec<(&'static str, Option<OsString>)> {
-        let value_of = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+        self.variables_for(&UserEnvironment::read())
+    }
 
-        let urls = endpoint_variables(value_of);
-        let mut variables = Vec::from_iter(urls.into_iter().map(|name| (name, Some(OsString::from(&self.endpoint)))));
+    /// Returns the variables to change in an environment. Its other emulator is kept, and so is its Region if the cluster
+    /// has that Region.
+    fn variables_for(&self, user: &UserEnvironment) -> Vec<(&'static str, Option<OsString>)> {
+        let identity = self.identity_variables(user);
+        // The endpoints of a profile that is no longer selected would leave the other services to AWS.
+        let remaining = user.with_identity(&identity);
+
+        let urls = remaining.endpoint_variables(&[&self.endpoint]).into_iter().chain([ENDPOINT_VARIABLE]);
+        let mut variables = Vec::from_iter(urls.map(|name| (name, Some(OsString::from(&self.endpoint)))));
         variables.push((DATA_VARIABLE, self.data.clone().map(OsString::from)));
-        variables
-            .extend(no_proxy_variables(&self.endpoint).into_iter().map(|(name, hosts)| (name, Some(hosts.into()))));
+        let exemptions = no_proxy::extend(&self.endpoint, &user.variables);
+        variables.extend(exemptions.into_iter().map(|(name, hosts)| (name, Some(hosts.into()))));
 
         for name in REGION_VARIABLES {
-            // A variable that is not set follows the other one, so that all clients use the same Region.
-            let wanted = match value_of(name) {
-                Some(value) => value.into_string().ok(),
-                None => named_regions().pop(),
-            };
-            let kept = self.regions.iter().find(|region| Some(region.as_str()) == wanted.as_deref());
+            let kept = self.regions.iter().find(|region| Some(region.as_str()) == user.region_for(name));
             variables.push((name, Some(kept.unwrap_or(&self.regions[0]).as_str().into())));
         }
 
-        if let Some(session) = &self.session {
-            // The SDK for JavaScript would prefer a selected profile to the session.
-            variables
-                .extend(PROFILE_VARIABLES.into_iter().filter(|name| value_of(name).is_some()).map(|name| (name, None)));
-            let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", SESSION_VARIABLE];
-            let values = [&session.access_key, &session.secret, &session.token, &session.access_key];
-            variables.extend(names.into_iter().zip(values.map(|value| Some(value.into()))));
-        } else {
-            variables.extend(
-                self.identity.variables.iter().map(|(name, value)| (*name, value.as_ref().map(OsString::from))),
-            );
-            if value_of(SESSION_VARIABLE).is_some() {
-                variables.push((SESSION_VARIABLE, None));
-            }
-        }
-
-        // Unlike an unset variable, `false` also overrides a profile that ignores the endpoint variables.
-        variables.push(("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", Some("false".into())));
+        variables.extend(identity.into_iter().map(|(name, value)| (name, value.map(OsString::from))));
+        variables.extend(remaining.switched_off_variables().into_iter().map(|name| (name, Some("false".into()))));
         variables
     }
-}
 
-/// Returns the names of the Regions in this process's environment.
-fn named_regions() -> Vec<String> {
-    let values = REGION_VARIABLES.iter().filter_map(|name| std::env::var(name).ok());
-    values.filter(|value| !value.is_empty()).collect()
-}
+    /// Returns the changes that give clients the session, or else the caller's own identity.
+    fn identity_variables(&self, user: &UserEnvironment) -> Vec<(&'static str, Option<String>)> {
+        let unset = |name: &'static str| user.get(name).map(|_| (name, None));
+        let Some(session) = &self.session else {
+            return self.identity.variables.iter().cloned().chain(unset(SESSION_VARIABLE)).collect();
+        };
 
-/// Returns the variables that get the cluster's URL, in an environment whose values `value_of` returns.
-fn endpoint_variables(value_of: impl Fn(&str) -> Option<OsString>) -> Vec<&'static str> {
-    // The user may have pointed other AWS services, including IAM and tagging, at another emulator. Neither AWS nor a
-    // cluster that was selected earlier is one.
-    let names_aws = |name: &str| value_of(name).is_some_and(|url| is_aws(&url.to_string_lossy()));
-    let is_elsewhere =
-        |name: &str| value_of(name).is_some() && value_of(name) != value_of(ENDPOINT_VARIABLE) && !names_aws(name);
-    let has_other_emulator = is_elsewhere("AWS_ENDPOINT_URL");
-    let is_served = |service: &ApiService| {
-        let name = service.endpoint_variable();
-        !service.yields_to_other_emulator() || names_aws(name) || !(has_other_emulator || is_elsewhere(name))
-    };
-
-    let mut names = Vec::from_iter(ApiService::ALL.into_iter().filter(is_served).map(ApiService::endpoint_variable));
-    if !has_other_emulator {
-        names.push("AWS_ENDPOINT_URL");
+        // The SDK for JavaScript would prefer a selected profile to the session.
+        let profiles = PROFILE_VARIABLES.into_iter().filter_map(unset);
+        let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", SESSION_VARIABLE];
+        let values = [&session.access_key, &session.secret, &session.token, &session.access_key];
+        profiles.chain(names.into_iter().zip(values.map(|value| Some(value.clone())))).collect()
     }
-    names.push(ENDPOINT_VARIABLE);
-    names
-}
-
-/// Returns whether a URL is an endpoint of AWS.
-fn is_aws(url: &str) -> bool {
-    let host = url.parse::<Uri>().ok().and_then(|uri| uri.host().map(str::to_ascii_lowercase));
-    host.is_some_and(|host| AWS_DOMAINS.iter().any(|domain| host.trim_end_matches('.').ends_with(domain)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Catches an endpoint of AWS that is kept as if it were another emulator's.
+    /// Returns the value that a variable gets in an environment, on a cluster of us-east-1 and eu-west-1.
+    fn value_of(name: &str, user: &UserEnvironment, identity: OwnIdentity) -> Option<OsString> {
+        let regions = ["us-east-1", "eu-west-1"].map(|name| name.parse().unwrap()).into();
+        let environment =
+            ClientEnvironment { endpoint: "http://k:1".to_owned(), regions, data: None, identity, session: None };
+        environment.variables_for(user).into_iter().find(|(own, _)| *own == name)?.1
+    }
+
+    /// Catches a command that ignores its profile's Region, keeps its FIPS setting, or loses its emulator.
     #[test]
-    fn only_another_emulator_keeps_its_variable() {
-        let names = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_IAM"];
-        let (aws, other) = (Some("https://iam.amazonaws.com"), Some("http://amazonaws.com.localhost:4566"));
-        for (urls, expected) in [
-            ([None, aws], [true, true]),
-            ([Some("https://vpce-1.kms.us-east-1.vpce.amazonaws.com:443/"), None], [true, true]),
-            ([Some("https://KMS.us-east-1.API.AWS."), other], [true, false]),
-            ([other, aws], [false, true]),
-            ([other, None], [false, false]),
+    fn a_command_follows_its_profile() {
+        for (variables, setting, name, expected) in [
+            ("", "region = eu-west-1", "AWS_REGION", Some("eu-west-1")),
+            ("", "region = ap-south-1", "AWS_REGION", Some("us-east-1")),
+            ("AWS_REGION=us-east-1", "region = eu-west-1", "AWS_DEFAULT_REGION", Some("us-east-1")),
+            ("", "use_fips_endpoint = true", "AWS_USE_FIPS_ENDPOINT", Some("false")),
+            ("", "", "AWS_USE_FIPS_ENDPOINT", None),
+            ("", "endpoint_url = http://localhost:4566", "AWS_ENDPOINT_URL", None),
+            ("", "endpoint_url = http://localhost:4566", "AWS_ENDPOINT_URL_KMS", Some("http://k:1")),
         ] {
-            let value_of = |name: &str| urls[names.iter().position(|own| *own == name)?].map(OsString::from);
-            let replaced = endpoint_variables(value_of);
-            assert_eq!(names.map(|name| replaced.contains(&name)), expected, "{urls:?}");
+            let user = UserEnvironment::parse(variables, &format!("[default]\n{setting}"));
+            assert_eq!(
+                value_of(name, &user, OwnIdentity::default()),
+                expected.map(OsString::from),
+                "{variables} {setting}"
+            );
         }
+    }
+
+    /// Catches other services that go to AWS, because their emulator was in a profile that Keyrum has deselected.
+    #[test]
+    fn a_deselected_profile_keeps_only_its_region() {
+        let user = UserEnvironment::parse("AWS_PROFILE=work", "[profile work]\nregion = eu-west-1\nservices = local");
+        let identity = OwnIdentity { variables: vec![("AWS_PROFILE", None)], ..OwnIdentity::default() };
+        let values = ["AWS_REGION", "AWS_ENDPOINT_URL"].map(|name| value_of(name, &user, identity.clone()).unwrap());
+        assert_eq!(values, ["eu-west-1", "http://k:1"]);
     }
 }

@@ -3,9 +3,10 @@
 //! botocore does not exempt even the loopback address, and would send the proxy each request with its plaintext.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 
 use hyper::Uri;
+
+use super::user_environment::UserEnvironment;
 
 /// The two spellings that clients read.
 const NO_PROXY_VARIABLES: [&str; 2] = ["NO_PROXY", "no_proxy"];
@@ -15,12 +16,11 @@ const PROXY_VARIABLES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
 
 /// Returns both variables, each extended by the host of `endpoint`, if this process's environment names a proxy.
 pub fn no_proxy_variables(endpoint: &str) -> Vec<(&'static str, String)> {
-    let text = |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
-    let environment = std::env::vars_os().filter_map(text).filter(|(_, value)| !value.is_empty()).collect();
-    extend(endpoint, &environment)
+    extend(endpoint, &UserEnvironment::read().variables)
 }
 
-fn extend(endpoint: &str, environment: &BTreeMap<String, String>) -> Vec<(&'static str, String)> {
+/// Returns both variables for an environment that has no empty values.
+pub(super) fn extend(endpoint: &str, environment: &BTreeMap<String, String>) -> Vec<(&'static str, String)> {
     // On macOS, NO_PROXY alone would turn off the system's proxy for all hosts.
     let has_proxy = environment.keys().any(|name| PROXY_VARIABLES.contains(&&*name.to_ascii_lowercase()));
     let uri = endpoint.parse::<Uri>().ok().filter(|_| has_proxy);
@@ -29,7 +29,7 @@ fn extend(endpoint: &str, environment: &BTreeMap<String, String>) -> Vec<(&'stat
     };
 
     // Clients prefer different spellings, so a new variable must not hide the hosts of the existing one.
-    let existing = NO_PROXY_VARIABLES.iter().find_map(|name| environment.get(*name));
+    let existing = environment.iter().find(|(name, _)| name.eq_ignore_ascii_case("no_proxy")).map(|(_, hosts)| hosts);
     let extended = |name| {
         let mut hosts = Vec::from_iter(environment.get(name).or(existing).iter().flat_map(|list| list.split(',')));
         // Clients disagree on whether an IPv6 address has brackets. `*` matches all hosts only if it is the whole value.

@@ -6,15 +6,14 @@
 //! it into the root user, and a permission test would pass for the wrong reason.
 
 use std::collections::BTreeSet;
-use std::os::unix::ffi::OsStringExt as _;
 
-use keyrum_runtime::Blocking;
 use keyrum_service::{is_issued_token, is_unverified_token};
 use keyrum_state::looks_issued;
 
 use super::aws_profiles::{FILE_VARIABLES, Profiles};
 use super::client_environment::{ENDPOINT_VARIABLE, SESSION_VARIABLE};
 use super::identities::IdentityLookup;
+use super::user_environment::{PROFILE_VARIABLES, UserEnvironment};
 use crate::controller::Controller;
 
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
@@ -26,9 +25,6 @@ const MADE_UP: &str = "test";
 
 /// The only variable from which the SDK for JavaScript reads the name of a profile.
 const PROFILE: &str = "AWS_PROFILE";
-
-/// The variables that select a profile, in botocore's order of precedence.
-pub(super) const PROFILE_VARIABLES: [&str; 2] = ["AWS_DEFAULT_PROFILE", PROFILE];
 
 /// The settings with which a profile gets credentials that Keyrum cannot inspect.
 const OPAQUE_SETTINGS: [&str; 5] =
@@ -51,11 +47,8 @@ pub struct OwnIdentity {
 impl OwnIdentity {
     /// Inspects this process's environment. The cluster is only asked about an identity that may be foreign.
     pub async fn inspect(cluster: &Controller) -> Result<Self, String> {
-        let variable = |name: &str| {
-            let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
-            Some(String::from_utf8_lossy(&value.into_vec()).into_owned())
-        };
-        let selection = Selection::new(variable, &Blocking::Threads.in_place(Profiles::read));
+        let user = UserEnvironment::read();
+        let selection = Selection::new(|name| user.get(name).map(str::to_owned), &user.profiles);
         let names = selection.names();
         let identity = selection.decide(&BTreeSet::new());
         if names.is_empty() && identity.overridden.is_none() {

@@ -6,8 +6,10 @@ use std::process::ExitCode;
 use keyrum_control::controller::{ClusterReport, Controller};
 use keyrum_control::discovery::client_environment::ClientEnvironment;
 use keyrum_control::discovery::ephemeral;
+use keyrum_control::discovery::fixture_environment::FixtureEnvironment;
 use keyrum_control::discovery::own_identity::OwnIdentity;
 use keyrum_control::discovery::run_file::RunFile;
+use keyrum_control::discovery::user_environment::UserEnvironment;
 use keyrum_lab::formatting::shell_quote;
 use keyrum_terminal::output;
 use keyrum_types::Region;
@@ -19,6 +21,13 @@ use crate::{Failure, selection};
 
 /// Prints one command for each variable, or a JSON object in which `null` means that the variable must be unset.
 pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
+    if let (Some(endpoint), Some(region)) = (&args.offline, &args.region) {
+        let user = UserEnvironment::read();
+        output::use_json();
+        output::report("", &json!(FixtureEnvironment::new(&user, endpoint, region, &args.own)))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
     let environment = environment(&args).await.inspect_err(|_| {
         // `eval` succeeds without input, and the script's next AWS command would then call the real AWS.
         if !output::is_json() && !std::io::stdout().is_terminal() {
