@@ -17,14 +17,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::ControlError;
 use crate::controller::{Controller, LocalCluster};
 use crate::diagnosis::diagnose;
 use crate::discovery::run_file::RUN_ID;
 use crate::discovery::run_file::RunFile;
 use crate::faults::FaultRequest;
 use crate::http::{HttpError, invalid_body, parse_body, respond, respond_detached};
-use crate::review::{ReviewRequest, review};
+use crate::review::review;
+use crate::test_protocol::{TestServer, parse_request};
 
 const OPENAPI: &str = include_str!("../openapi.json");
 
@@ -33,7 +33,8 @@ const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes,
                      GET, POST and DELETE faults, DELETE faults/NUMBER, POST clock/advance, POST clock/level, \
                      POST settle, POST step, GET calls, POST review, POST diagnosis, GET log, POST resolve, \
                      POST identities/lookup, POST failover/check, POST snapshots, POST snapshots/HANDLE/restore, \
-                     DELETE snapshots/HANDLE and POST reset";
+                     DELETE snapshots/HANDLE, POST reset, POST test/begin, POST test/phase, POST test/error and \
+                     POST test/end";
 
 /// Serves the control API of one cluster.
 pub struct ControlServer {
@@ -46,6 +47,7 @@ pub struct ControlServer {
     /// Serializes fault injections, and `step` requests, which each deliver one held message between Regions.
     /// Concurrent injections would choose the same fault number, and concurrent steps the same message.
     injection_lock: tokio::sync::Mutex<()>,
+    tests: TestServer,
 }
 
 /// The body of `POST /_keyrum/clock/advance`.
@@ -82,8 +84,19 @@ impl ControlServer {
         self.disabled_reason.is_none()
     }
 
+    /// Returns the server of the test protocol.
+    pub fn tests(&self) -> &TestServer {
+        &self.tests
+    }
+
     fn new(cluster: LocalCluster, disabled_reason: Option<&'static str>) -> Self {
-        Self { cluster, disabled_reason, is_for_standalone_nodes: false, injection_lock: tokio::sync::Mutex::new(()) }
+        Self {
+            tests: TestServer::new(cluster.clone()),
+            cluster,
+            disabled_reason,
+            is_for_standalone_nodes: false,
+            injection_lock: tokio::sync::Mutex::new(()),
+        }
     }
 
     /// Fails if this server may not control the cluster.
@@ -173,32 +186,23 @@ impl ControlServer {
             }
             ("POST", "snapshots") => report_response(&controller.snapshot().await?, None),
             ("POST", _) if let Some(handle) = snapshot_path.and_then(|rest| rest.strip_suffix("/restore")) => {
-                self.review_before(controller.restore(handle)).await?
+                reset_response(&controller.reset_for_test(Some(handle)).await?)
             }
             ("DELETE", _) if let Some(handle) = snapshot_path => ok(controller.discard(handle).await?),
-            ("POST", "reset") => self.review_before(controller.reset()).await?,
+            ("POST", "reset") => reset_response(&controller.reset_for_test(None).await?),
+            ("POST", "test/begin") => report_response(&self.tests.begin(parse_request(body)?).await?, None),
+            ("POST", "test/phase") => {
+                self.tests.phase(&parse_request(body)?).await?;
+                report_response(&json!({}), None)
+            }
+            ("POST", "test/error") => report_response(&self.tests.error(&parse_request(body)?).await?, None),
+            ("POST", "test/end") => report_response(&self.tests.end(&parse_request(body)?).await?, None),
             _ => {
                 let message =
                     format!("the control API has no such operation; the operations under /_keyrum/ are {PATHS}");
                 return Err(HttpError(404, message));
             }
         })
-    }
-
-    /// Runs a reset or a restore, and returns the lines of the review that it makes impossible.
-    async fn review_before(
-        &self,
-        replace_data: impl Future<Output = Result<(), ControlError>>,
-    ) -> Result<HookResponse, HttpError> {
-        // A reset must work whatever state the cluster is in.
-        let notices = review(&self.cluster, ReviewRequest::default()).await.unwrap_or_default();
-        replace_data.await?;
-
-        let mut body = json!({ "status": "ok" });
-        if !notices.is_empty() {
-            body["notices"] = json!(notices);
-        }
-        Ok(report_response(&body, None))
     }
 }
 
@@ -243,6 +247,15 @@ pub fn parse_call_filter(query: &str) -> Result<CallFilter, HttpError> {
         }
     }
     Ok(filter)
+}
+
+/// Returns the response to a reset or a restore.
+fn reset_response(notices: &[String]) -> HookResponse {
+    let mut body = json!({ "status": "ok" });
+    if !notices.is_empty() {
+        body["notices"] = json!(notices);
+    }
+    report_response(&body, None)
 }
 
 /// Converts a report to a response. After a partial failure, the response has status 409 and an `error` field.

@@ -40,7 +40,7 @@ use crate::status::{self, NodeReport};
 use crate::supervisor::protocol::{
     ApiFaultRequest, HealReport, LedgerRequest, NO_SUCH_SNAPSHOT, Reply, Request, RequestHandler,
 };
-use crate::{diagnosis, failover};
+use crate::{diagnosis, failover, review};
 
 /// A cluster's data directory, and its supervisor if the supervisor runs in this process.
 #[derive(Clone)]
@@ -231,6 +231,13 @@ pub struct NodeActionResponse {
 pub struct SnapshotResponse {
     /// The snapshot's handle.
     pub snapshot: String,
+}
+
+/// The response to a reset or a restore, apart from its `status`.
+#[derive(Debug, Deserialize)]
+struct ResetResponse {
+    #[serde(default)]
+    notices: Vec<String>,
 }
 
 /// The response to `GET /_keyrum/nodes`.
@@ -455,6 +462,22 @@ impl Controller {
     /// Deletes all keys and history, and clears all faults.
     pub async fn reset(&self) -> Result<(), ControlError> {
         self.call_supervisor(Request::Reset, Method::POST, "reset").await
+    }
+
+    /// Restores a snapshot, or resets the cluster for `None`, on behalf of a test. Returns the notices about the faults that
+    /// this ends, which the cluster also keeps for the end of the test.
+    pub async fn reset_for_test(&self, snapshot: Option<&str>) -> Result<Vec<String>, ControlError> {
+        match (self, snapshot) {
+            (Self::Local(local), None) => review::review_before(local, self.reset()).await,
+            (Self::Local(local), Some(handle)) => review::review_before(local, self.restore(handle)).await,
+            (Self::Remote(url), _) => {
+                let path = match snapshot {
+                    None => "reset".to_owned(),
+                    Some(handle) => format!("snapshots/{}/restore", validate_handle(handle)?),
+                };
+                Ok(url.call::<ResetResponse>(Method::POST, &path, None).await?.notices)
+            }
+        }
     }
 
     /// Saves the cluster's state in the memory of its supervisor.

@@ -43,21 +43,23 @@ const RERUN_TIME_MAX: Duration = Duration::from_secs(3);
 #[serde(default, deny_unknown_fields)]
 pub struct DiagnosisRequest {
     /// The numbers of the faults that were active when the test failed, although they have ended since.
-    faults: Vec<u64>,
+    pub(crate) faults: Vec<u64>,
     /// The request IDs in the failure's explicit chain of errors, outermost first.
-    request_ids: Vec<String>,
+    pub(crate) request_ids: Vec<String>,
 }
 
 /// The response to `POST /_keyrum/diagnosis`.
 #[derive(Debug, Serialize)]
 pub struct Diagnosis {
     /// The lines of the first section, unless that only lists calls.
-    causes: Vec<String>,
-    sections: Vec<Section>,
+    pub(crate) causes: Vec<String>,
+    pub(crate) sections: Vec<Section>,
+    /// The sections as text.
+    pub report: String,
 }
 
-#[derive(Debug, Serialize)]
-struct Section {
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Section {
     title: &'static str,
     lines: Vec<String>,
 }
@@ -65,6 +67,10 @@ struct Section {
 impl Section {
     fn new(title: &'static str, lines: &[String]) -> Self {
         Self { title, lines: lines.iter().map(|line| one_line(line)).collect() }
+    }
+
+    fn text(&self) -> String {
+        format!("keyrum {}:\n  {}\n", self.title, self.lines.join("\n  "))
     }
 
     /// Cuts the section to [`LINES_MAX`] lines.
@@ -83,7 +89,7 @@ impl Diagnosis {
         let causes = sections.first().map_or_default(|first| first.lines.clone());
         sections.extend([Section::new("calls", calls), Section::new("faults", faults)]);
         sections.retain(|section| !section.lines.is_empty());
-        Self { causes, sections }
+        Self { causes, report: sections.iter().map(Section::text).collect(), sections }
     }
 }
 
@@ -107,6 +113,13 @@ pub(crate) async fn diagnose(cluster: &LocalCluster, request: DiagnosisRequest) 
     let mut calls = Vec::from_iter(log.other_failures.iter().chain(&log.missed_waits).filter(is_new).cloned());
     calls.extend(listing::calls(&log, &form));
     Ok(Diagnosis::new(sections, &calls, &faults))
+}
+
+/// Returns whether a request has failed since the last reset, or has not waited for a key.
+pub(crate) async fn has_failed_call(cluster: &LocalCluster) -> Result<bool, ControlError> {
+    let log = cluster.all_calls().await?;
+    // An early use of a rotation has no other trace.
+    Ok(log.calls.iter().any(has_failed) || !log.other_failures.is_empty() || !log.missed_waits.is_empty())
 }
 
 /// Returns a report without causes and error messages, which the explorer would take for the application's own output.

@@ -35,6 +35,7 @@ pub mod role_session;
 pub mod signals;
 pub mod status;
 pub mod supervisor;
+pub mod test_protocol;
 
 pub use error::ControlError;
 

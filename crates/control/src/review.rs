@@ -13,10 +13,14 @@ use crate::ControlError;
 use crate::controller::LocalCluster;
 use crate::faults::ledger::LedgerEntry;
 use crate::faults::unknown_key::may_exist;
-use crate::supervisor::protocol::LedgerRequest;
+use crate::supervisor::protocol::{LedgerRequest, Reply, Request};
 
 /// How many kinds of calls a reason lists.
 const LISTED_CALLS_MAX: usize = 3;
+
+/// The reason for an outage during which the endpoint has received nothing.
+const NO_REQUEST: &str =
+    "no request reached any Region during it; if the application caches data keys, clear that cache first";
 
 /// The body of `POST /_keyrum/review`.
 #[derive(Debug, Default, Deserialize)]
@@ -28,7 +32,37 @@ pub(crate) struct ReviewRequest {
 
 /// Returns the lines that no earlier review has returned.
 pub(crate) async fn review(cluster: &LocalCluster, request: ReviewRequest) -> Result<Vec<String>, ControlError> {
-    let (entries, misaddressed) = cluster.ledger(LedgerRequest::Review { ended_only: request.ended_only }).await?;
+    notices(cluster, LedgerRequest::Review { ended_only: request.ended_only }).await
+}
+
+/// Runs a reset or a restore, and returns the lines of the review that it makes impossible. The cluster also keeps them for
+/// the end of the test.
+pub(crate) async fn review_before(
+    cluster: &LocalCluster,
+    replace_data: impl Future<Output = Result<(), ControlError>>,
+) -> Result<Vec<String>, ControlError> {
+    // A reset must work whatever state the cluster is in. If it fails, the faults can still have their effect.
+    let notices = notices(cluster, LedgerRequest::Preview).await.unwrap_or_default();
+    replace_data.await?;
+
+    if !notices.is_empty() {
+        cluster.request(Request::Ledger { request: LedgerRequest::Keep(notices.clone()) }).await?;
+    }
+    Ok(notices)
+}
+
+/// Returns the lines that [`review_before`] has kept since the last call.
+pub(crate) async fn take_kept(cluster: &LocalCluster) -> Result<Vec<String>, ControlError> {
+    match cluster.request(Request::Ledger { request: LedgerRequest::TakeKept }).await? {
+        Reply::Notices(notices) => Ok(notices),
+        // The cluster has no ledger.
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// Returns the lines about the entries that a request to the ledger selects.
+async fn notices(cluster: &LocalCluster, request: LedgerRequest) -> Result<Vec<String>, ControlError> {
+    let (entries, misaddressed) = cluster.ledger(request).await?;
     let needs_calls = entries.iter().any(|entry| entry.at_endpoint.is_some() && may_be_idle(entry));
     let calls = if needs_calls { cluster.all_calls().await? } else { CallList::default() };
 
@@ -39,6 +73,8 @@ pub(crate) async fn review(cluster: &LocalCluster, request: ReviewRequest) -> Re
             && let Some(reason) = idle_reason(cluster, entry, &calls).await?
         {
             lines.push(format!("{name} affected nothing: {reason}"));
+        } else if is_outage_without_requests(entry) {
+            lines.push(format!("{name} affected nothing: {NO_REQUEST}"));
         } else if let Some(reason) = &entry.fault.void_option {
             lines.push(format!("{name}: {reason}"));
         }
@@ -55,6 +91,12 @@ fn may_be_idle(entry: &LedgerEntry) -> bool {
     // Every Region is sent the identities, so held messages do not show that an unlisted Region is the intended one.
     let has_other_effects = entry.has_other_effects && !entry.is_region_unlisted;
     !(entry.is_uncertain || has_matched_requests || has_other_effects || entry.is_region_called)
+}
+
+/// Returns whether the application has sent nothing during an outage. It then cannot have failed over, whatever it has
+/// called before, and whichever messages between the Regions the outage has held.
+fn is_outage_without_requests(entry: &LedgerEntry) -> bool {
+    entry.fault.lost_region().is_some() && entry.at_endpoint.as_ref().is_some_and(|count| count.requests == 0)
 }
 
 /// Returns the likely reason why a fault has counted no effect, or `None` if it has served its purpose anyway.

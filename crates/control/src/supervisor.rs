@@ -72,6 +72,8 @@ pub struct SupervisorSettings {
     pub ready_file: Option<PathBuf>,
     /// The project file, which the ready file names.
     pub project: Option<PathBuf>,
+    /// The seed files and the identity file, which the ready file names too.
+    pub inputs: Vec<PathBuf>,
     /// The TLS client certificate for the nodes' admin APIs, if the lab runs the nodes on emulated machines.
     pub operator: Option<Arc<OperatorConnector>>,
     /// The endpoint's API faults. Only a test cluster has them.
@@ -201,7 +203,12 @@ impl Supervisor {
             && self.has_ready_file.load(Ordering::SeqCst)
         {
             addresses
-                .write_ready_file(file, self.settings.provision.stacks(), self.settings.project.as_deref())
+                .write_ready_file(
+                    file,
+                    self.settings.provision.stacks(),
+                    self.settings.project.as_deref(),
+                    &self.settings.inputs,
+                )
                 .inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         }
         Ok(addresses)

@@ -101,6 +101,13 @@ impl<B: Executor> FrontEnd<B> {
                 None => Route::from_request(&http.parts),
             };
 
+            if let Some(faults) = &self.api_faults
+                && console.is_none()
+                && matches!(route, Ok(Route::Rpc(..) | Route::Query) | Err(_))
+            {
+                faults.count_request();
+            }
+
             // The rare routes are boxed, because they would enlarge the future of every request.
             let mut request = match route {
                 Ok(Route::Rpc(action, protocol)) => ApiRequest::rpc(&http, action, protocol),

@@ -96,7 +96,8 @@ impl Program {
         if deployment.emulation.quota_factor().is_some() {
             proxy = proxy.with_single_node_routing();
         }
-        let proxy = proxy.with_control(ControlServer::open(LocalCluster::at(cluster.data_dir.clone())));
+        let control = ControlServer::open(LocalCluster::at(cluster.data_dir.clone()));
+        let proxy = proxy.with_control(control.clone());
 
         // The program calls this endpoint, so API faults from `keyrum fault answer` must take effect here. Give the
         // cluster's supervisor a socket through which to inject them.
@@ -115,6 +116,7 @@ impl Program {
         };
         let server = Server::start(world, "127.0.0.1:0", endpoint, options).await?;
         let url = format!("http://{}", server.local_addr());
+        control.tests().set_endpoint(&url);
         output::print_stderr(&format!("the endpoint for your application is {url}"));
 
         // Start the program in its own process group, so that signals reach its children too.

@@ -92,6 +92,52 @@ fn a_command_keeps_a_first_use_region() {
     assert_eq!(stdout, "us-west-2 us-west-2\n", "{stderr}");
 }
 
+/// Catches a command that passes with an idle fault, also after a reset, and a failed command that loses its status.
+#[test]
+fn an_idle_fault_fails_a_command() {
+    for (script, strict, expected_code, has_notice) in [
+        ("keyrum fault answer reset", "", 1, true),
+        ("keyrum fault answer reset; keyrum test reset 2>/dev/null", "", 1, true),
+        ("keyrum fault answer reset", "0", 0, true),
+        ("keyrum fault answer reset; exit 7", "", 7, true),
+        ("exit 7", "", 7, false),
+    ] {
+        let output = dev_with_script(&[], script).env("KEYRUM_STRICT", strict).output().unwrap();
+        let (_, stderr) = stdout_and_stderr(&output);
+        assert_eq!(
+            (output.status.code(), stderr.contains("affected nothing")),
+            (Some(expected_code), has_notice),
+            "{script}: {stderr}"
+        );
+        assert!(!stderr.contains("keyrum calls:"), "no call has failed: {stderr}");
+    }
+}
+
+/// Catches a failed command without the report about its failed call, and a report for one that has passed.
+#[test]
+fn a_failed_command_gets_the_report() {
+    for code in [0, 7] {
+        let script = format!(
+            "curl -s --noproxy '*' $KEYRUM_ENDPOINT -H 'X-Amz-Target: TrentService.DescribeKey' -d '{{\"KeyId\":\"alias/none\"}}'; exit {code}"
+        );
+        let output = dev_with_script(&[], &script).output().unwrap();
+        let (_, stderr) = stdout_and_stderr(&output);
+        assert_eq!((output.status.code(), stderr.contains("NotFoundException")), (Some(code), code != 0), "{stderr}");
+    }
+}
+
+/// Catches a command that ignores its profile's Region, which starts on first use, or loses the profile's emulator.
+#[test]
+fn a_command_follows_its_profile() {
+    let config = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&config, "[default]\nregion = us-west-2\nendpoint_url = http://other\nuse_fips_endpoint = true")
+        .unwrap();
+    let mut command = dev_with_script(&[], "echo $AWS_REGION $AWS_USE_FIPS_ENDPOINT $AWS_ENDPOINT_URL");
+    command.env_clear().env("PATH", path_with_keyrum()).env("AWS_CONFIG_FILE", config.path());
+    let (stdout, stderr) = stdout_and_stderr(&command.output().unwrap());
+    assert_eq!(stdout, "us-west-2 false\n", "{stderr}");
+}
+
 /// Catches an error that does not name a command which cannot be run, and a command that is killed by a signal but
 /// reported as successful.
 #[test]

@@ -16,3 +16,4 @@ mod reports;
 mod reruns;
 #[cfg(target_os = "linux")]
 mod supervisor;
+mod test_protocol;

@@ -42,7 +42,7 @@ async fn create_family(cluster: &ControlledCluster) -> (Value, Value) {
     (id, encrypted["CiphertextBlob"].clone())
 }
 
-/// Catches a count that is lost when its fault ends or its number is reused, a line about a fault that only Raft met or
+/// Catches a count that is lost when its fault ends, a line about a fault that only Raft met or
 /// about a killed node, and a line that a reset loses or that is repeated.
 async fn check_counts(cluster: &ControlledCluster) {
     cluster.run("fault answer ThrottlingException Decrypt").await;
@@ -125,7 +125,6 @@ async fn a_lag_needs_a_write_and_a_share_needs_a_match() {
     cluster.call_until_ok("ListKeys", &json!({})).await;
     assert_lines(&review(&cluster).await, &[]);
 
-    // The test packages warn about a count of zero.
     let status = RawRequest::keyrum_route("GET", "faults").send(&cluster.endpoint).await.unwrap().json();
     assert!(status["faults"].as_array().unwrap().iter().any(|it| it["fault"] == "answer" && it["effect_count"] == 1));
 }

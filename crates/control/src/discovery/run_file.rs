@@ -169,6 +169,7 @@ impl ClusterAddresses {
         file: &Path,
         stacks: Vec<serde_json::Value>,
         project: Option<&Path>,
+        inputs: &[PathBuf],
     ) -> io::Result<()> {
         #[derive(Serialize)]
         struct Ready<'a> {
@@ -178,10 +179,14 @@ impl ClusterAddresses {
             stacks: Vec<serde_json::Value>,
             #[serde(skip_serializing_if = "Option::is_none")]
             project: Option<String>,
+            inputs: Vec<String>,
         }
 
+        let absolute = |file: &Path| std::path::absolute(file).map(|file| file.display().to_string());
+        let inputs =
+            project.into_iter().chain(inputs.iter().map(PathBuf::as_path)).map(absolute).collect::<io::Result<_>>()?;
         let project = project.map(|file| file.display().to_string());
-        let mut line = serde_json::to_vec(&Ready { addresses: self, stacks, project })?;
+        let mut line = serde_json::to_vec(&Ready { addresses: self, stacks, project, inputs })?;
         line.push(b'\n');
 
         let written = if is_stream(file) {
@@ -402,12 +407,12 @@ mod tests {
             endpoint: "http://127.0.0.1:4599".to_owned(),
             regions: vec![region("us-east-1"), region("eu-west-1")],
         };
-        addresses.write_ready_file(&file, Vec::new(), None).unwrap();
+        addresses.write_ready_file(&file, Vec::new(), None, &["/seed.yaml".into()]).unwrap();
         let nodes = r#"{"nodes":[{"id":1,"api":"http://127.0.0.1:1","peer":"127.0.0.1:2","admin":"http://127.0.0.1:3","data":"d","pid":7}]}"#;
         assert_eq!(
             std::fs::read_to_string(&file).unwrap(),
             format!(
-                "{{\"endpoint\":\"http://127.0.0.1:4599\",\"regions\":{{\"us-east-1\":{nodes},\"eu-west-1\":{nodes}}}}}\n"
+                "{{\"endpoint\":\"http://127.0.0.1:4599\",\"regions\":{{\"us-east-1\":{nodes},\"eu-west-1\":{nodes}}},\"inputs\":[\"/seed.yaml\"]}}\n"
             )
         );
         let run = data_dir.path().join("run.json");

@@ -1,7 +1,7 @@
 //! The *ledger*: the supervisor's list of the numbered faults since the last reset, with their effects. It does no I/O.
 //!
 //! A fault's holders count its effects, and keep the final count until the supervisor collects it. The supervisor does
-//! that before a number can be reused, before a node stops, and when somebody reads the ledger.
+//! that before an injection, before a node stops, and when somebody reads the ledger.
 //!
 //! A fault is *idle* if every holder has counted nothing. A holder that misses a collection may have lost its count, as a
 //! killed node does, so its faults are never idle.
@@ -35,7 +35,7 @@ pub enum LedgerKind {
 /// A fault as the command that injected it describes it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct InjectedFault {
-    /// The fault's number, which a later fault can have too.
+    /// The fault's number. Only commands that inject at the same moment can choose the same one.
     pub number: u64,
     /// Where the fault is held.
     pub kind: LedgerKind,
@@ -87,6 +87,8 @@ pub(crate) struct Ledger {
     entries: VecDeque<LedgerEntry>,
     /// The Regions that have started on first use. They outlast a reset.
     unlisted_regions: BTreeSet<Region>,
+    /// The notices that resets have taken, oldest first, until a test ends. They outlast a reset too.
+    kept_notices: Vec<String>,
 }
 
 impl Ledger {
@@ -141,6 +143,11 @@ impl Ledger {
         self.entries.iter().cloned().collect()
     }
 
+    /// Returns the entries that [`Self::take_unreviewed`] has not returned yet.
+    pub(crate) fn unreviewed(&self) -> Vec<LedgerEntry> {
+        self.entries.iter().filter(|entry| !entry.is_reviewed).cloned().collect()
+    }
+
     /// Returns the entries that no earlier call has returned. With `ended_only`, the active ones wait for a later call.
     pub(crate) fn take_unreviewed(&mut self, ended_only: bool) -> Vec<LedgerEntry> {
         let mut taken = Vec::new();
@@ -152,6 +159,16 @@ impl Ledger {
             }
         }
         taken
+    }
+
+    /// Keeps notices for [`Self::take_kept`]. A cluster without tests loses the newest.
+    pub(crate) fn keep(&mut self, notices: Vec<String>) {
+        self.kept_notices.extend(notices);
+        self.kept_notices.truncate(ENTRIES_MAX);
+    }
+
+    pub(crate) fn take_kept(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.kept_notices)
     }
 
     /// Forgets all faults.

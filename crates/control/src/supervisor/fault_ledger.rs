@@ -30,7 +30,9 @@ impl Supervisor {
         };
 
         let mut ledger = self.ledger.lock().await;
-        if !ledger.is_empty() && !matches!(request, LedgerRequest::Add(_)) {
+        let reads_counts =
+            matches!(request, LedgerRequest::List | LedgerRequest::Review { .. } | LedgerRequest::Preview);
+        if reads_counts && !ledger.is_empty() {
             self.collect_into(&mut ledger, api_faults).await;
         }
         match request {
@@ -43,10 +45,18 @@ impl Supervisor {
                 entries: ledger.take_unreviewed(ended_only),
                 misaddressed: api_faults.log.take_misaddressed(),
             },
+            LedgerRequest::Preview => {
+                Reply::Ledger { entries: ledger.unreviewed(), misaddressed: api_faults.log.misaddressed() }
+            }
+            LedgerRequest::Keep(notices) => {
+                ledger.keep(notices);
+                Reply::Done("the notices are kept".to_owned())
+            }
+            LedgerRequest::TakeKept => Reply::Notices(ledger.take_kept()),
         }
     }
 
-    /// Collects the counts before a request that may reuse a fault's number, or stop or start a node.
+    /// Collects the counts before a request that may inject a fault, or stop or start a node.
     pub(super) async fn collect_counts_before(&self, request: &Request) {
         let precedes_injection = matches!(request, Request::ApiFaults { request: ApiFaultRequest::Reserve(0) });
         let changes_nodes = matches!(

@@ -150,6 +150,12 @@ pub enum LedgerRequest {
         /// Whether the active faults wait for a later review.
         ended_only: bool,
     },
+    /// Return what a review would take, but leave it to a later one.
+    Preview,
+    /// Keep the notices that a reset or a restore has taken.
+    Keep(Vec<String>),
+    /// Take the kept notices.
+    TakeKept,
 }
 
 /// How a file is corrupted.
@@ -259,6 +265,8 @@ pub enum Reply {
         /// One line for each client whose host names another Region than its signature.
         misaddressed: Vec<String>,
     },
+    /// The result of [`LedgerRequest::TakeKept`].
+    Notices(Vec<String>),
     /// The greatest fault number that must not be used again.
     Reserved(u64),
     /// The request names a snapshot that does not exist.
@@ -289,6 +297,7 @@ impl Reply {
             | Self::Calls(_)
             | Self::RerunInputs(_)
             | Self::Ledger { .. }
+            | Self::Notices(_)
             | Self::Reserved(_) => Ok("done".to_owned()),
         }
     }

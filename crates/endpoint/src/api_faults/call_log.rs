@@ -429,7 +429,12 @@ impl CallLog {
         BTreeSet::from_iter(of_kms.chain(&log.sts_regions)).into_iter().cloned().collect()
     }
 
-    /// Returns one line for each client whose host names another Region than its signature, and forgets them.
+    /// Returns one line for each client whose host names another Region than its signature.
+    pub fn misaddressed(&self) -> Vec<String> {
+        lock(&self.0).misaddressed.iter().cloned().collect()
+    }
+
+    /// Returns the lines of [`Self::misaddressed`], and forgets them.
     pub fn take_misaddressed(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.0).misaddressed).into_iter().collect()
     }

@@ -82,6 +82,8 @@ struct FaultEntry {
     first_call: u64,
     /// How many more requests the fault may affect. `None` means no limit.
     remaining: Option<AtomicU64>,
+    /// The number of requests that have arrived, for any service and Region.
+    requests: AtomicU64,
     /// The number of requests that matched the fault.
     matched: AtomicU64,
     /// The number of matching requests that the fault was applied to.
@@ -96,6 +98,8 @@ pub struct ApiFaultCount {
     pub number: u64,
     /// Whether the fault is still active. Otherwise the counts are final.
     pub is_active: bool,
+    /// The number of requests that arrived while the fault was active, for any service and Region.
+    pub requests: u64,
     /// The number of requests that matched the fault's filters.
     pub matched: u64,
     /// The number of matching requests that the fault affected.
@@ -141,6 +145,7 @@ impl ApiFaults {
             until: injection.for_ms.map(|ms| now + Duration::from_millis(ms)),
             first_call: self.log.next_number(),
             remaining: injection.times.map(AtomicU64::new),
+            requests: AtomicU64::new(0),
             matched: AtomicU64::new(0),
             affected: AtomicU64::new(0),
             cleared: watch::Sender::new(false),
@@ -210,6 +215,7 @@ impl ApiFaults {
         ApiFaultCount {
             number: entry.number,
             is_active,
+            requests: entry.requests.load(Ordering::Relaxed),
             matched: entry.matched.load(Ordering::Relaxed),
             affected: entry.affected.load(Ordering::Relaxed),
             calls: entry.first_call..self.log.next_number(),
@@ -229,6 +235,13 @@ impl ApiFaults {
             met: count(&entry.matched),
             answered: count(&entry.affected),
             has_upstream: self.has_upstream.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Notes for each active fault that a request for an AWS service has arrived, whatever becomes of it.
+    pub(crate) fn count_request(&self) {
+        for entry in self.entries.load().iter() {
+            entry.requests.fetch_add(1, Ordering::Relaxed);
         }
     }
 

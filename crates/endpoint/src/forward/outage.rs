@@ -29,6 +29,7 @@ impl Upstream {
         body: &mut RequestBody,
         id: RequestUid,
     ) -> Option<HttpResponse> {
+        faults.count_request();
         if !faults.affects_forwarded() {
             return None;
         }

@@ -134,7 +134,7 @@ pub(crate) struct Dev {
     #[command(flatten)]
     pub(crate) role: super::RoleArgs,
     /// Command to run once every Region has a leader, with environment variables that point AWS clients at the cluster.
-    /// When the command exits, Keyrum stops and exits with the same status
+    /// When the command exits, Keyrum stops and exits with the same status, or with 1 if a fault has affected nothing
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }

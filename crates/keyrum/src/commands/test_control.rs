@@ -9,7 +9,7 @@ use keyrum_control::propagation::StepResponse;
 use keyrum_endpoint::api_faults::{CallFilter, CallList, LoggedCall};
 use keyrum_terminal::{output, prompt};
 use keyrum_types::{escape_for_terminal, last_field_of};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::selection::controller;
 use crate::{Failure, cli};
@@ -43,8 +43,7 @@ pub(crate) async fn run(command: cli::Test) -> Result<ExitCode, Failure> {
         cli::Test::Restore(args) => {
             let controller = controller(&args.cluster).await?;
             confirm_loss(&controller, args.confirmation.yes, "every key and change since the snapshot").await?;
-            controller.restore(&args.handle).await?;
-            done("the snapshot is restored")
+            with_notices(done("the snapshot is restored"), &controller.reset_for_test(Some(&args.handle)).await?)
         }
         cli::Test::Discard(args) => {
             let controller = controller(&args.cluster).await?;
@@ -54,13 +53,23 @@ pub(crate) async fn run(command: cli::Test) -> Result<ExitCode, Failure> {
         cli::Test::Reset(args) => {
             let controller = controller(&args.cluster).await?;
             confirm_loss(&controller, args.confirmation.yes, "every key").await?;
-            controller.reset().await?;
-            done("the cluster is reset")
+            with_notices(done("the cluster is reset"), &controller.reset_for_test(None).await?)
         }
     };
 
     output::report(&text, &json)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the notices about the faults that a reset or a restore has ended, and adds them to its JSON result.
+fn with_notices((text, mut json): (String, Value), notices: &[String]) -> (String, Value) {
+    for notice in notices {
+        output::print_stderr(&format!("keyrum: {notice}"));
+    }
+    if !notices.is_empty() {
+        json["notices"] = json!(notices);
+    }
+    (text, json)
 }
 
 /// Fails unless the user at a terminal agrees to delete `loss` from a cluster whose data is meant to last. A program that

@@ -33,6 +33,7 @@ use self::plan::Plan;
 use super::dev::hooks::READY;
 use crate::commands::xks::mock_key_stores_error;
 use crate::serve::data_dir::claim_data_dir;
+use crate::serve::layout::input_files;
 use crate::serve::{banner, console};
 use crate::{Failure, cli, notices, selection};
 
@@ -70,6 +71,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     });
     let settings = SupervisorSettings {
         project: args.project.project.as_deref().map(std::path::absolute).transpose()?,
+        inputs: input_files(&topology.deployment()),
         ready_file: args.ready_file.clone(),
         operator: discovery::load_operator(&data_dir)?,
         api_faults: host.proxy.api_faults.clone(),

@@ -13,7 +13,7 @@ pub(super) mod local_kms_env;
 mod localstack;
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,8 +32,9 @@ use keyrum_control::provision::wait_for_deliveries;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::protocol::ControlSocket;
 use keyrum_control::supervisor::{Listeners, Supervisor, SupervisorSettings};
+use keyrum_control::test_protocol::{Outcome, is_strict_by_default};
 use keyrum_crypto::Unlock;
-use keyrum_endpoint::api_faults::{ApiFaults, CallFilter};
+use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_endpoint::forward::Upstream;
 use keyrum_endpoint::{Endpoint, LocalKmsPort, RequestScope};
 use keyrum_node::assembly::{NodeError, api_options, api_tls, attestation_roots, check_data, endpoint_settings};
@@ -68,6 +69,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let mut world = World::real();
     world.tasks = tasks;
     check_stdin_flags(&args)?;
+    is_strict_by_default()?;
     let mut layout = Layout::for_dev(&args)?;
     let scripts = InitScripts::find(&args.init)?;
     if let Some(url) = &args.forward {
@@ -87,10 +89,12 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
 
     // Assemble the supervisor and the endpoint. No node starts until `Session::run`.
     let assembly = Assembly::new(&args, &world, &topology, unlock);
-    let supervisor = assembly.supervisor(dir, Arc::new(layout.contents), &layout.policy);
+    let supervisor = assembly.supervisor(dir, Arc::new(layout.contents), layout.inputs, &layout.policy);
     let hooks = assembly.hooks(&supervisor, scripts, layout.has_data);
     let first_use = FirstUseGate::new(supervisor.clone(), &assembly.host, layout.policy);
-    let endpoint = assembly.endpoint(&hooks, &first_use);
+    let cluster = LocalCluster { directory: root.clone(), supervisor: Some(supervisor.clone()) };
+    let control = ControlServer::open(cluster.clone());
+    let endpoint = assembly.endpoint(&cluster, &control, &hooks, &first_use);
     let opened = assembly.open_ports(&hooks, &endpoint, &first_use, tls, layout.local_kms);
     let (api_listeners, local_kms_addr) = opened.await?;
     let socket = bind_control_socket(&root, &cluster_id);
@@ -100,7 +104,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         args: &args,
         supervisor: &supervisor,
         addrs: api_listeners.addrs(),
-        api_faults: assembly.api_faults.clone(),
+        control,
         hooks,
         first_use,
         local_kms_addr,
@@ -158,7 +162,7 @@ pub(crate) async fn with_private_cluster<T>(
     let directory = dir.root().to_owned();
     let contents = Arc::new(layout.contents);
     let assembly = Assembly::new(&args, &world, &topology, unlock);
-    let supervisor = assembly.supervisor(dir, contents.clone(), &layout.policy);
+    let supervisor = assembly.supervisor(dir, contents.clone(), layout.inputs, &layout.policy);
 
     let session = async {
         let listeners =
@@ -312,11 +316,18 @@ impl<'a> Assembly<'a> {
     }
 
     /// Creates the supervisor, which provisions `contents` once the nodes run.
-    fn supervisor(&self, dir: DataDir, contents: Arc<InitialContents>, policy: &FirstUsePolicy) -> Arc<Supervisor> {
+    fn supervisor(
+        &self,
+        dir: DataDir,
+        contents: Arc<InitialContents>,
+        inputs: Vec<PathBuf>,
+        policy: &FirstUsePolicy,
+    ) -> Arc<Supervisor> {
         let runs_command = !self.args.command.is_empty();
         let settings = SupervisorSettings {
             ready_file: self.args.ready_file.clone(),
             project: self.args.choice.project.clone(),
+            inputs,
             operator: None,
             api_faults: Some(self.api_faults.clone()),
             runs_command,
@@ -350,12 +361,16 @@ impl<'a> Assembly<'a> {
     }
 
     /// Creates the endpoint, with the control API and the console.
-    fn endpoint(&self, hooks: &Arc<DevHooks>, first_use: &Arc<FirstUseGate>) -> Arc<Endpoint> {
+    fn endpoint(
+        &self,
+        cluster: &LocalCluster,
+        control: &Arc<ControlServer>,
+        hooks: &Arc<DevHooks>,
+        first_use: &Arc<FirstUseGate>,
+    ) -> Arc<Endpoint> {
         let args = self.args;
         let world = self.world;
         let topology = self.topology;
-        let directory = hooks.supervisor.data_dir().root().to_owned();
-        let cluster = LocalCluster { directory, supervisor: Some(hooks.supervisor.clone()) };
 
         let console = (!args.console.no_console).then(|| {
             let policy = first_use.policy().clone();
@@ -365,7 +380,7 @@ impl<'a> Assembly<'a> {
                 control_api: true,
                 ..Access::default()
             };
-            console::create(world, topology, &cluster, access)
+            console::create(world, topology, cluster, access)
         });
 
         let settings = endpoint_settings(topology, topology.reads());
@@ -374,7 +389,7 @@ impl<'a> Assembly<'a> {
             .with_upstream(hooks.upstream.clone())
             .with_node_metrics(self.host.clone())
             .with_api_faults(self.api_faults.clone())
-            .with_control(ControlServer::open(cluster))
+            .with_control(control.clone())
             .with_console(console);
         // Each node enforces request quotas separately, so send all of a Region's requests to its leader.
         Arc::new(if topology.emulation.quota_factor().is_some() {
@@ -435,7 +450,7 @@ struct Session<'s> {
     /// The hooks hold the init scripts, which run once the cluster is up and before it is announced as ready.
     hooks: Arc<DevHooks>,
     first_use: Arc<FirstUseGate>,
-    api_faults: Arc<ApiFaults>,
+    control: Arc<ControlServer>,
     local_kms_addr: Option<SocketAddr>,
 }
 
@@ -493,26 +508,29 @@ impl Session<'_> {
                     self.supervisor.wait_for_interrupt(async || signals.next().await).await;
                     Ok(ExitCode::SUCCESS)
                 }
-                command => command::run(command, &client_env, signals).await,
+                command => self.run_as_test(command::run(command, &client_env, signals)).await,
             }
         };
         tokio::select! {
-            code = command => {
-                let code = code?;
-                if code != ExitCode::SUCCESS {
-                    self.print_missed_waits();
-                }
-                Ok(code)
-            }
+            code = command => code,
             () = &mut stdin_closed => Ok(ExitCode::SUCCESS),
         }
     }
 
-    /// Names the calls of a failed command that did not wait for a key. An early use of a rotation has no other trace.
-    fn print_missed_waits(&self) {
-        for line in self.api_faults.log.list(&CallFilter::default()).missed_waits {
-            output::print_stderr(&format!("keyrum: {line}"));
-        }
+    /// Runs the command as one test, and prints its report. A failed command keeps its exit code.
+    async fn run_as_test(&self, command: impl Future<Output = std::io::Result<ExitCode>>) -> Result<ExitCode, Failure> {
+        let tests = self.control.tests();
+        tests.begin_command().await;
+        let code = command.await?;
+
+        let outcome = if code == ExitCode::SUCCESS { Outcome::Passed } else { Outcome::Failed };
+        let (passed, report) = match tests.end_command(outcome).await {
+            Ok(Some(end)) => (end.passed, end.report),
+            Ok(None) => return Ok(code),
+            Err(cause) => (false, format!("keyrum: cannot review the command's faults: {cause}")),
+        };
+        report.lines().for_each(output::print_stderr);
+        Ok(if outcome == Outcome::Passed && !passed { ExitCode::FAILURE } else { code })
     }
 
     /// Starts the nodes, runs the init scripts, writes the ready file, and prints the banner if a person may read it.

@@ -29,6 +29,8 @@ pub(super) struct Layout {
     pub(super) policy: FirstUsePolicy,
     pub(super) account: AccountId,
     pub(super) contents: InitialContents,
+    /// The files from which `contents` was read.
+    pub(super) inputs: Vec<PathBuf>,
     /// The local-kms port, and the account and Region that it serves.
     pub(super) local_kms: Option<(u16, RequestScope)>,
     /// Whether the data directory holds a cluster that has run before.
@@ -120,10 +122,17 @@ impl Layout {
             policy,
             account,
             contents,
+            inputs: input_files(&deployment),
             local_kms: None,
             has_data: data_dir.is_some_and(|data_dir| data_dir.record().has_started()),
         })
     }
+}
+
+/// Returns the seed files and the identity file of a deployment.
+pub(super) fn input_files(deployment: &Deployment) -> Vec<PathBuf> {
+    let seed_files = deployment.seed_files.iter().map(|source| source.path.clone());
+    seed_files.chain(deployment.identities.clone()).collect()
 }
 
 /// Returns the settings that the flags give. The first seed file decides whether the variables of local-kms apply.
