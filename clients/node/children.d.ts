@@ -1,9 +1,6 @@
 declare const _exports: {
     EXACT: string;
     interceptChildren: typeof interceptChildren;
-    latestChild: {
-        startedAt: number;
-    };
 };
 export = _exports;
 export type Environment = Record<string, string | undefined>;

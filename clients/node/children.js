@@ -2,7 +2,6 @@
 'use strict';
 
 const { ChildProcess } = process.getBuiltinModule('node:child_process');
-const { performance } = process.getBuiltinModule('node:perf_hooks');
 
 const { realProcess } = require('./variables.js');
 
@@ -10,9 +9,6 @@ const { realProcess } = require('./variables.js');
 
 /** The variable that marks an environment which must get no changes. */
 const EXACT = '_EXACT_ENVIRONMENT_FOR_KEYRUM';
-
-/** When the latest child process was started, on the clock of `performance`. */
-const latestChild = { startedAt: 0 };
 
 /**
  * Replaces the variables of each new child process, until the returned function is called.
@@ -34,7 +30,6 @@ function interceptChildren(childVariables) {
   const restorers = owners.map((owner) => {
     const { spawn } = owner;
     owner.spawn = function (/** @type {{ envPairs?: string[] }} */ options, /** @type {unknown[]} */ ...more) {
-      latestChild.startedAt = performance.now();
       const env = options.envPairs && Object.fromEntries(options.envPairs.map((pair) => pair.split(/=(.*)/s)));
       if (env && !env[EXACT]) {
         const entries = Object.entries(childVariables(env));
@@ -47,4 +42,4 @@ function interceptChildren(childVariables) {
   return () => restorers.forEach((restore) => restore());
 }
 
-module.exports = { EXACT, interceptChildren, latestChild };
+module.exports = { EXACT, interceptChildren };

@@ -1,22 +1,20 @@
 export { Cluster };
 export { fixtureParts };
-import { Review } from './review.js';
+import { ClusterTests } from './cluster-tests.js';
 import { Roles, sessionVariables } from './roles.js';
-import { RunningTests } from './running-tests.js';
 import type { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js';
 import type { FailoverOptions, Session, Workload } from './index.js';
 /**
  * The private parts of each cluster that its fixture drives.
  * @type {WeakMap<Cluster, {
- *   roles: Roles, tests: RunningTests, review: Review, report: (errors: any[]) => Promise<string>,
+ *   roles: Roles, tests: ClusterTests, forgetState: () => Promise<void>,
  *   printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>
  * }>}
  */
 declare const fixtureParts: WeakMap<Cluster, {
     roles: Roles;
-    tests: RunningTests;
-    review: Review;
-    report: (errors: any[]) => Promise<string>;
+    tests: ClusterTests;
+    forgetState: () => Promise<void>;
     printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>;
 }>;
 /**
@@ -270,7 +268,6 @@ declare class Cluster {
      * Injects an error, a delay or a broken response into matching requests. For example,
      * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
      * The operations can also be separate arguments, as in `answer('ThrottlingException', 'Decrypt', { times: 3 })`.
-     * Emits a process warning at the end of the scope if the filters have matched no request.
      * @overload
      * @param {string} how An error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
      *   connection reset, or `truncate` for half of the response body.

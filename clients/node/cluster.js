@@ -9,24 +9,24 @@ const path = process.getBuiltinModule('node:path');
 const { performance } = process.getBuiltinModule('node:perf_hooks');
 const { setTimeout: sleep } = process.getBuiltinModule('node:timers/promises');
 
+const { ClusterTests } = require('./cluster-tests.js');
 const { hasStatus, request } = require('./control.js');
 const { expireSessions } = require('./credentials.js');
 const { EXACT } = require('./children.js');
 const { childGetsAllServices, endpointVariables } = require('./environment.js');
+const { chainFacts } = require('./error-facts.js');
 const { KeyrumError, forwardWarnings, warn } = require('./errors.js');
 const { assertFailover } = require('./failover.js');
 const { auditDirectory, extractRole, hasUpstream } = require('./flags.js');
 const { InjectedFaults } = require('./injected-faults.js');
+const { useProgram } = require('./keyrum-env.js');
 const { findProgram } = require('./program.js');
-const { diagnose, format } = require('./report.js');
-const { Review } = require('./review.js');
+const { fetchReport } = require('./protocol.js');
 const { issuedPaths } = require('./role-url.js');
 const { Roles, sessionVariables } = require('./roles.js');
-const { RunningTests } = require('./running-tests.js');
 const { createScope, extractCallback, rejectCallbacks, runScope } = require('./scope.js');
 const { addHeaders, patchSdk } = require('./sdk.js');
 const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
-const { isOn } = require('./variables.js');
 
 /** @import { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js' */
 /** @import { FailoverOptions, Session, Workload } from './index.js' */
@@ -49,7 +49,7 @@ const WITHOUT_CALLBACK = ['advance', 'heal', 'reset', 'restart', 'restore', 'res
 /**
  * The private parts of each cluster that its fixture drives.
  * @type {WeakMap<Cluster, {
- *   roles: Roles, tests: RunningTests, review: Review, report: (errors: any[]) => Promise<string>,
+ *   roles: Roles, tests: ClusterTests, forgetState: () => Promise<void>,
  *   printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>
  * }>}
  */
@@ -81,15 +81,9 @@ class Cluster {
   /** @type {{ destroy(): void }[]} */
   #clients = [];
   #injected = new InjectedFaults(this, () => this.#server);
-  /** The number of open set-up scopes. */
-  #setupDepth = 0;
-  #tests = new RunningTests(
-    () => (this.#isAttached ? this.#facts?.endpoint : undefined),
-    (callback) => this.setup(callback),
-  );
+  #tests;
   /** @type {Roles} */
   #roles;
-  #review;
 
   /** @param {Options} [options] */
   constructor(options = {}) {
@@ -98,12 +92,19 @@ class Cluster {
     this.#options = options;
     const { role, sourceArn } = extractRole(options.flags ?? []);
     this.#roles = new Roles((name, arn) => this.#issue(name, arn, ['--survive-reset']), { role, sourceArn });
-    this.#review = new Review(options.strict ?? isOn('KEYRUM_STRICT', true));
+    useProgram(options.program);
+
+    /** @type {import('./running-test.js').Host} */
+    const host = {
+      isExplored: () => this.#isAttached,
+      interruptedBy: (errors) => this.#injected.interruptedBy(errors),
+      describeProcess: () => this.#describeProcess(),
+    };
+    this.#tests = new ClusterTests(host, options.strict);
     fixtureParts.set(this, {
       roles: this.#roles,
       tests: this.#tests,
-      review: this.#review,
-      report: (errors) => this.#report(errors),
+      forgetState: () => this.#forgetState(),
       printEnvironment: (env) =>
         this.#run(['env', '--json'], { ...env, KEYRUM_DATA: this.environment.KEYRUM_DATA, [EXACT]: '1' }),
     });
@@ -135,11 +136,11 @@ class Cluster {
     await this.#forgetState();
     try {
       await this.#roles.session();
+      await this.#tests.open(this.endpoint);
     } catch (error) {
       await this.#shutDown();
       throw error;
     }
-    if (!readyFile) this.#review.open(this.endpoint);
     return this;
   }
 
@@ -156,18 +157,17 @@ class Cluster {
    */
   async stop() {
     await this.#shutDown();
-    if (!this.#review.hasFixture) this.#review.conclude(this.#review.take());
+    if (!this.#tests.hasFixture) this.#tests.conclude();
   }
 
   async #shutDown() {
-    const ending = [this.#injected.warnings.endAll(), this.#review.close(), this.#roles.expire(undefined)];
+    const ending = [this.#tests.close(), this.#roles.expire(undefined)];
     const server = this.#server;
     this.#server = undefined;
     this.#facts = undefined;
     this.#injected.forget();
     this.#clients.splice(0).forEach((client) => client.destroy());
-    await Promise.all(ending);
-    await server?.stop();
+    await Promise.all(ending).finally(() => server?.stop());
   }
 
   /** Stops the cluster at the end of an `await using` block. */
@@ -498,8 +498,8 @@ class Cluster {
    */
   async fault(words, callback) {
     const injected = JSON.parse(await this.#controlCommand('fault', words, '--json'));
-    const own = (await this.faults()).find(({ number }) => number === injected.number);
-    if (own) return this.#injected.runReusable(injected, own.fault, false, callback);
+    const isListed = (await this.faults()).some(({ number }) => number === injected.number);
+    if (isListed) return this.#injected.run(injected.number, callback);
     const server = this.#server;
     const scope = createScope(async () => {
       if (this.#server !== server || !this.isRunning) return;
@@ -540,7 +540,7 @@ class Cluster {
    */
   async cut(party, ...more) {
     const [callback, other] = extractCallback(more);
-    return this.#injectByCommand('cut', other == null ? [party] : [party, other], false, callback);
+    return this.#injectByCommand('cut', other == null ? [party] : [party, other], callback);
   }
 
   // In an overload, TypeScript 7 takes `...T` for a rest parameter of the type `T`, so `more` has an array type.
@@ -586,7 +586,6 @@ class Cluster {
    * Injects an error, a delay or a broken response into matching requests. For example,
    * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
    * The operations can also be separate arguments, as in `answer('ThrottlingException', 'Decrypt', { times: 3 })`.
-   * Emits a process warning at the end of the scope if the filters have matched no request.
    * @overload
    * @param {string} how An error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
    *   connection reset, or `truncate` for half of the response body.
@@ -608,8 +607,7 @@ class Cluster {
     const given = Object.entries(only).filter(([, value]) => value != null);
     const flags = given.map(([name, value]) => `--${name}=${value}`);
     if (afterChange) flags.push('--after-change');
-    const hasFilter = Boolean(operations.length > 0 || only.key || only.caller || only.region);
-    return this.#injectByCommand('answer', [how, ...operations, ...flags], hasFilter, callback);
+    return this.#injectByCommand('answer', [how, ...operations, ...flags], callback);
   }
 
   /**
@@ -716,19 +714,19 @@ class Cluster {
    * @param {((scope: FaultScope) => unknown) | undefined} callback
    */
   async #inject(fault, callback) {
-    return this.#injected.run(await this.#request('POST', 'faults', fault), async () => true, callback);
+    const { number } = await this.#request('POST', 'faults', fault);
+    return this.#injected.run(number, callback);
   }
 
   /**
    * Injects a fault whose arguments the CLI parses, for the duration of a scope.
    * @param {'answer' | 'cut'} kind
    * @param {string[]} args
-   * @param {boolean} mustMatch Whether to warn if the fault has had no effect when the scope ends.
    * @param {((scope: FaultScope) => unknown) | undefined} callback
    */
-  async #injectByCommand(kind, args, mustMatch, callback) {
-    const injected = JSON.parse(await this.#controlCommand('fault', kind, '--json', ...args));
-    return this.#injected.runReusable(injected, kind, mustMatch, callback);
+  async #injectByCommand(kind, args, callback) {
+    const { number } = JSON.parse(await this.#controlCommand('fault', kind, '--json', ...args));
+    return this.#injected.run(number, callback);
   }
 
   /**
@@ -749,19 +747,7 @@ class Cluster {
    * @param {(scope: Scope) => unknown} [callback]
    */
   async setup(callback) {
-    const endpoint = this.#isAttached ? this.endpoint : undefined;
-    const mark = async (/** @type {boolean} */ active) => {
-      if (endpoint) await request(endpoint, 'POST', 'explore/setup', { body: { active } });
-    };
-    await mark(true);
-    this.#setupDepth += 1;
-    let isOpen = true;
-    const scope = createScope(async () => {
-      if (isOpen) this.#setupDepth -= 1;
-      isOpen = false;
-      if (this.#setupDepth === 0) await mark(false);
-    });
-    return runScope(scope, callback);
+    return runScope(createScope(await this.#tests.beginSetup()), callback);
   }
 
   /**
@@ -880,8 +866,7 @@ class Cluster {
    * @param {string} snapshot
    */
   async restore(snapshot) {
-    await this.#injected.warnings.endAll();
-    this.#review.add(await this.#request('POST', `snapshots/${encodeURIComponent(snapshot)}/restore`));
+    await this.#request('POST', `snapshots/${encodeURIComponent(snapshot)}/restore`);
     await this.#forgetState();
   }
 
@@ -895,17 +880,15 @@ class Cluster {
 
   /** Clears all injected faults, restarts killed nodes and resumes paused nodes. */
   async heal() {
-    await this.#injected.warnings.endAll();
     await this.#controlCommand('fault', 'heal');
   }
 
   /** Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes. */
   async reset() {
-    await this.#injected.warnings.endAll();
     const deadline = performance.now() + (this.#options.startLimit ?? START_LIMIT);
     for (;;) {
       try {
-        this.#review.add(await this.#request('POST', 'reset'));
+        await this.#request('POST', 'reset');
         break;
       } catch (cause) {
         // Retry while another reset is in progress.
@@ -960,21 +943,17 @@ class Cluster {
    * @returns {Promise<string>}
    */
   async report(error) {
-    return this.#report(error === undefined ? undefined : [error]);
+    if (!this.#facts) return 'The cluster is not running.\n';
+    const errors = error === undefined ? undefined : [error];
+    const body = { faults: this.#injected.interruptedBy(errors), request_ids: chainFacts(errors ?? []).request_ids };
+    return (await fetchReport(this.endpoint, 'diagnosis', body)) + this.#describeProcess();
   }
 
-  /** @param {any[]} [errors] The errors of a failed test. */
-  async #report(errors) {
-    if (!this.#facts) return 'The cluster is not running.\n';
-    const { project } = this.#facts;
-    const sections = await diagnose(this.endpoint, errors ?? [], this.#injected.interruptedBy(errors));
-
-    const output = this.output();
-    return format([
-      ...sections,
-      { title: 'project', lines: project && !output.includes(project) ? [project] : [] },
-      { title: 'dev', lines: output ? output.split('\n') : [] },
-    ]);
+  /** Returns the last sections of a report, which only this process knows: the project file and the cluster's output. */
+  #describeProcess() {
+    const [project, output] = [this.#facts?.project, this.output()];
+    const projectSection = project && !output.includes(project) ? `keyrum project:\n  ${project}\n` : '';
+    return projectSection + (output && `keyrum dev:\n${output.replace(/^/gm, '  ')}\n`);
   }
 }
 

@@ -1,9 +1,20 @@
 declare const _exports: {
     acceptsUnknownKey: typeof acceptsUnknownKey;
+    hasResponse: typeof hasResponse;
     hasStatus: typeof hasStatus;
     request: typeof request;
 };
 export = _exports;
+import { KeyrumError } from './errors.js';
+/** The control API rejected a request. */
+declare class ControlError extends KeyrumError {
+    status: number | undefined;
+    /**
+     * @param {string} message
+     * @param {number | undefined} status The HTTP status code.
+     */
+    constructor(message: string, status: number | undefined);
+}
 /**
  * Sends a request to the control API, and returns the parsed response body.
  * @param {string} endpoint
@@ -27,3 +38,8 @@ declare function acceptsUnknownKey(endpoint: string): Promise<boolean>;
  * @param {number} status
  */
 declare function hasStatus(error: unknown, status: number): boolean;
+/**
+ * Returns whether `error` is a control API response.
+ * @param {unknown} error
+ */
+declare function hasResponse(error: unknown): error is ControlError;

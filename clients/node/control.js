@@ -106,4 +106,12 @@ function hasStatus(error, status) {
   return error instanceof ControlError && error.status === status;
 }
 
-module.exports = { acceptsUnknownKey, hasStatus, request };
+/**
+ * Returns whether `error` is a control API response.
+ * @param {unknown} error
+ */
+function hasResponse(error) {
+  return error instanceof ControlError;
+}
+
+module.exports = { acceptsUnknownKey, hasResponse, hasStatus, request };

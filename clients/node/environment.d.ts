@@ -36,8 +36,7 @@ declare function restoreEnvironment(cluster: import('./index.js').Cluster): void
  */
 declare function childGetsAllServices(env: Environment): boolean;
 /**
- * Returns the variables that point Keyrum's services at `endpoint`. Only KMS and STS lose an endpoint of the user's.
- * The endpoint of another Keyrum cluster is not one.
+ * Returns the variables that point Keyrum's services at `endpoint`. Only KMS and STS lose another emulator's endpoint.
  * @param {string} endpoint
  * @param {boolean} [servesAll] Points the other services at it too.
  * @returns {Record<string, string>}

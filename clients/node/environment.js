@@ -1,18 +1,17 @@
 /** Points the AWS clients of this process at a fixture's cluster through `process.env`, and redirects existing ones. */
 'use strict';
 
-const { configuredEndpoints, hasProfileEndpoint, missingSettings, profileSettings } = require('./aws-config.js');
 const { followSelectedIdentity, noteOverride } = require('./identity.js');
-const { noProxyVariables } = require('./proxy.js');
-const { kmsEndpoint, plainUrl, withPath } = require('./role-url.js');
+const { askEnvironment, profileOf, proxyVariables } = require('./keyrum-env.js');
+const { kmsEndpoint, plainUrl } = require('./role-url.js');
 const { redirectClients, unlessAws } = require('./sdk.js');
 const { DEAD_ENDPOINT, ENDPOINT_VARIABLES, SERVICES, isAws } = require('./services.js');
 const { Override } = require('./variables.js');
 
 /** @typedef {Record<string, string | undefined>} Environment */
 
-/** Settings with which an SDK rejects an endpoint URL. */
-const CONFLICTING_SETTINGS = ['use_dualstack_endpoint', 'use_fips_endpoint'];
+/** Stands for a dead endpoint that the user has chosen, to keep a service unreachable. */
+const UNREACHABLE = 'http://unreachable.invalid';
 
 /**
  * The endpoint of each cluster that has set the environment. The last entry is in effect.
@@ -51,8 +50,11 @@ const ownEndpoints = new Set();
  */
 function setEnvironment(cluster, forwards) {
   replacedEndpoints.add(cluster.endpoint);
+  const { region, credentials } = ask(cluster.endpoint, cluster.regions[0]);
+  // The SDK ignores access key variables while AWS_PROFILE is set.
+  const missing = { ...region, ...(!process.env.AWS_PROFILE && credentials) };
   pointAt(cluster, cluster.endpoint, forwards);
-  override.set(missingSettings(process.env, cluster.regions[0]));
+  override.set(missing);
 }
 
 /**
@@ -79,7 +81,8 @@ function blockEnvironment(cluster, forwards) {
  * @param {boolean} forwards
  */
 function pointAt(cluster, endpoint, forwards) {
-  if (endpoints.size === 0) configuredEndpoints(process.env).forEach((url) => replacedEndpoints.add(plainUrl(url)));
+  const configured = endpoints.size === 0 ? ask(endpoint).configured_endpoints : [];
+  for (const url of configured) replacedEndpoints.add(url === UNREACHABLE ? DEAD_ENDPOINT : plainUrl(url));
   stopFollowingIdentity ??= followSelectedIdentity(childEndpoints);
   endpoints.delete(cluster);
   endpoints.set(cluster, endpoint);
@@ -94,8 +97,9 @@ function pointAt(cluster, endpoint, forwards) {
  * @param {import('./index.js').Cluster} cluster
  */
 function restoreEnvironment(cluster) {
-  if (!endpoints.has(cluster)) return;
-  if (forwarding.delete(cluster) && !hasGlobalEndpoint()) {
+  const endpoint = endpoints.get(cluster);
+  if (!endpoint) return;
+  if (forwarding.delete(cluster) && ask(endpoint).endpoints.AWS_ENDPOINT_URL) {
     const successor = [...forwarding].at(-1);
     if (successor) override.set({ AWS_ENDPOINT_URL: endpoints.get(successor) });
     else override.undo(['AWS_ENDPOINT_URL']);
@@ -120,7 +124,7 @@ function restoreEnvironment(cluster) {
 function redirectTo(endpoint) {
   const variables = endpointVariables(endpoint);
   redirectClients((service, url, isExplicit) =>
-    variables[SERVICES.get(service)?.variable ?? ''] ? destination(endpoint, url, isExplicit) : undefined,
+    variables[SERVICES.get(service) ?? ''] ? destination(endpoint, url, isExplicit) : undefined,
   );
 }
 
@@ -162,7 +166,7 @@ function childEndpoints(env) {
 
   // The test may have given the child a proxy.
   const reached = plainUrl(kmsEndpoint({ ...env, ...changes }));
-  return { ...changes, ...(ownEndpoints.has(reached) && noProxyVariables(reached, env)) };
+  return { ...changes, ...(ownEndpoints.has(reached) && proxyVariables(env, reached)) };
 }
 
 /**
@@ -170,58 +174,32 @@ function childEndpoints(env) {
  * @param {Environment} env
  */
 function childGetsAllServices(env) {
-  return env.AWS_ENDPOINT_URL ? isAws(env.AWS_ENDPOINT_URL) : !hasProfileEndpoint(env);
+  return env.AWS_ENDPOINT_URL ? isAws(env.AWS_ENDPOINT_URL) : !profileOf(env).hasEndpoint;
 }
 
 /**
- * Returns whether a variable has the URL of one of this process's clusters, or that of `keyrum env` or `keyrum dev --`.
- * @param {string} name
- */
-function namesCluster(name) {
-  const { [name]: url, KEYRUM_ENDPOINT: outer = '' } = process.env;
-  if (!url) return false;
-  // The user may have chosen the same address, to keep a service unreachable.
-  if (url === DEAD_ENDPOINT) return override.has(name);
-  const origin = (/** @type {string} */ text) => withPath(text, '').replace(/\/$/, '');
-  return ownEndpoints.has(plainUrl(url)) || origin(url) === origin(outer);
-}
-
-/** Returns whether the user has configured an endpoint that a new value of AWS_ENDPOINT_URL would override. */
-function hasGlobalEndpoint() {
-  const url = process.env.AWS_ENDPOINT_URL;
-  return url ? !namesCluster('AWS_ENDPOINT_URL') && !isAws(url) : hasProfileEndpoint(process.env);
-}
-
-/**
- * Returns whether the user has given a service another emulator's endpoint.
- * @param {string} name The service's variable.
- */
-function hasEndpoint(name) {
-  return process.env[name] && !isAws(process.env[name]) ? !namesCluster(name) : hasGlobalEndpoint();
-}
-
-/**
- * Returns the variables that point Keyrum's services at `endpoint`. Only KMS and STS lose an endpoint of the user's.
- * The endpoint of another Keyrum cluster is not one.
+ * Returns the variables that point Keyrum's services at `endpoint`. Only KMS and STS lose another emulator's endpoint.
  * @param {string} endpoint
  * @param {boolean} [servesAll] Points the other services at it too.
  * @returns {Record<string, string>}
  */
 function endpointVariables(endpoint, servesAll = false) {
+  const { endpoints: urls, settings, proxy } = ask(endpoint);
+  const wanted = Object.entries(urls).filter(([name]) => servesAll || name !== 'AWS_ENDPOINT_URL');
+  return { ...Object.fromEntries(wanted), ...settings, ...proxy };
+}
+
+/**
+ * Returns what `keyrum env` chooses for this process.
+ * @param {string} endpoint
+ * @param {string} [region] The default Region.
+ */
+function ask(endpoint, region) {
   ownEndpoints.add(endpoint);
-  const profile = profileSettings(process.env);
-  const services = [...SERVICES.values()].filter(({ variable, yields }) => !yields || !hasEndpoint(variable));
-  // Unlike an unset variable, `false` also overrides the setting in a profile.
-  const variable = (/** @type {string} */ setting) => `AWS_${setting.toUpperCase()}`;
-  const conflicts = CONFLICTING_SETTINGS.filter((setting) => variable(setting) in process.env || profile.has(setting));
-  return Object.fromEntries([
-    ...(servesAll && !hasGlobalEndpoint() ? [['AWS_ENDPOINT_URL', endpoint]] : []),
-    ...services.map((service) => [service.variable, endpoint]),
-    ...conflicts.map((setting) => [variable(setting), 'false']),
-    // A client can select another profile, which has this setting.
-    ['AWS_IGNORE_CONFIGURED_ENDPOINT_URLS', 'false'],
-    ...Object.entries(noProxyVariables(endpoint, process.env)),
-  ]);
+  const env = { ...process.env };
+  for (const name of ENDPOINT_VARIABLES) if (env[name] === DEAD_ENDPOINT && !override.has(name)) env[name] = UNREACHABLE;
+  const own = [...ownEndpoints].filter((url) => ENDPOINT_VARIABLES.some((name) => env[name]?.startsWith(url)));
+  return askEnvironment(env, endpoint, { region, own });
 }
 
 module.exports = {

@@ -5,8 +5,7 @@ declare const _exports: {
 };
 export = _exports;
 import { Cluster, fixtureParts } from './cluster.js';
-import type { TestInfo } from './running-tests.js';
-import type { Outcome } from './summary.js';
+import type { TestInfo } from './running-test.js';
 export type Hook = (context?: any) => Promise<void>;
 export type Hooks = Record<'beforeAll' | 'beforeEach' | 'afterAll', (hook: Hook, timeout: number) => void> & {
     first?: (kind: 'beforeAll' | 'beforeEach', hook: Hook, timeout: number) => void;
@@ -20,19 +19,14 @@ export type Fixture = {
      */
     timeout: number;
     /**
-     * Call it before other hooks clean up. Further calls do nothing.
+     * Call it before other hooks clean up. It fails if an invariant does not hold.
      */
-    endTest: Hook;
-    /**
-     * Call it after a failed test, with any
-     * errors that the framework has not recorded yet.
-     */
-    printReport: (context?: any, errors?: unknown[]) => Promise<void>;
+    endBody: Hook;
     /**
      * Call it after other hooks have cleaned up.
-     * It fails in strict mode if the test has a notice.
+     * It prints the report of a failed test, and fails in strict mode if the test has a notice.
      */
-    reviewTest: (context: any, outcome: Outcome) => Promise<void>;
+    endTest: (context?: any, isSkipped?: boolean) => Promise<void>;
 };
 /**
  * Uses a test framework's hooks to start one cluster per test file and reset it before each test.

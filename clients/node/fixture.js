@@ -9,10 +9,8 @@ const { ForeignIdentity } = require('./foreign.js');
 const { guardFile, setGuard } = require('./guard.js');
 const { holdRequests, patchSdk } = require('./sdk.js');
 const { START_LIMIT } = require('./server.js');
-const { Summary } = require('./summary.js');
 
-/** @import { TestInfo } from './running-tests.js' */
-/** @import { Outcome } from './summary.js' */
+/** @import { RunningTest, TestInfo } from './running-test.js' */
 
 /** @typedef {(context?: any) => Promise<void>} Hook */
 
@@ -28,15 +26,13 @@ const { Summary } = require('./summary.js');
  */
 
 /**
- * The steps after a test. Each takes the argument of the test's `beforeEach` hook.
+ * The steps after a test. Each takes the argument of the test's `beforeEach` hook, and runs only once.
  * @typedef {object} Fixture
  * @property {Cluster} cluster
  * @property {number} timeout The timeout for a hook that waits for the cluster, in milliseconds.
- * @property {Hook} endTest Call it before other hooks clean up. Further calls do nothing.
- * @property {(context?: any, errors?: unknown[]) => Promise<void>} printReport Call it after a failed test, with any
- *   errors that the framework has not recorded yet.
- * @property {(context: any, outcome: Outcome) => Promise<void>} reviewTest Call it after other hooks have cleaned up.
- *   It fails in strict mode if the test has a notice.
+ * @property {Hook} endBody Call it before other hooks clean up. It fails if an invariant does not hold.
+ * @property {(context?: any, isSkipped?: boolean) => Promise<void>} endTest Call it after other hooks have cleaned up.
+ *   It prints the report of a failed test, and fails in strict mode if the test has a notice.
  */
 
 const RESET_MODES = ['initial', 'snapshot', 'never'];
@@ -88,6 +84,8 @@ class TestCluster {
 
     this.cluster = new Cluster({ ...others, flags: withOwnAuditDirectory(flags) });
     this.parts = /** @type {NonNullable<ReturnType<typeof fixtureParts.get>>} */ (fixtureParts.get(this.cluster));
+    this.parts.tests.hasFixture = true;
+    this.parts.tests.keepsFaults = reset === 'never';
     this.#foreign = new ForeignIdentity(this.parts.printEnvironment);
   }
 
@@ -122,14 +120,34 @@ class TestCluster {
     this.#needsFirstReset = false;
   }
 
-  /** Gives the cluster the state in which a test starts. */
-  async prepare() {
+  /**
+   * Begins a test that is no subtest, in the state that the `reset` option selects.
+   * @param {TestInfo} info
+   * @param {boolean} isConcurrent
+   */
+  async begin(info, isConcurrent) {
     const { cluster } = this;
+    const { tests, forgetState } = this.parts;
+    if (!isConcurrent) await tests.endAbandoned();
     // A test may have stopped the cluster or changed the environment.
     await this.start();
-    if (this.reset === 'snapshot') await cluster.restore((this.#snapshot ??= await cluster.snapshot()));
-    else if (this.reset === 'initial' && !this.#skipsReset) await cluster.reset();
+
+    const from = await this.#startState();
+    if (from === 'current') return tests.begin(info, from, isConcurrent);
+    if (tests.isNested) {
+      await (from === 'initial' ? cluster.reset() : cluster.restore(from));
+      return tests.begin(info, 'current', isConcurrent);
+    }
+    const test = await tests.begin(info, from, isConcurrent);
+    await forgetState();
+    return test;
+  }
+
+  async #startState() {
+    const skipsReset = this.#skipsReset;
     this.#skipsReset = false;
+    if (this.reset === 'snapshot') return (this.#snapshot ??= await this.cluster.snapshot());
+    return this.reset === 'never' || skipsReset ? 'current' : 'initial';
   }
 
   async tearDown() {
@@ -154,10 +172,9 @@ class TestCluster {
  * @param {(context?: any) => TestInfo} [describe] Receives the same argument.
  * @returns {Fixture}
  */
-function fixture(options, hooks, classify = () => 'alone', describe = () => ({ name: '' })) {
+function fixture(options, hooks, classify = () => 'alone', describe = () => ({ name: '', errors: () => [] })) {
   const own = new TestCluster(options ?? {});
-  const { roles, tests, review, report } = own.parts;
-  const summary = new Summary(review, own.reset === 'never');
+  const { roles, tests } = own.parts;
   const timeout = Math.min((options?.startLimit ?? START_LIMIT) + HOOK_MARGIN, TIMEOUT_MAX);
 
   hooks.beforeAll(async () => {
@@ -167,33 +184,26 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
   // An earlier hook may create what the cluster needs, such as a seed file, so only the second attempt can fail.
   hooks.first?.('beforeAll', () => holdRequests(own.setUp()).catch(() => {}), timeout);
 
-  /** @type {Map<unknown, TestInfo & { isPrepared: boolean, end?: () => Promise<void>, report?: string }>} */
+  /** @type {Map<unknown, { test: RunningTest, isSubtest: boolean, earlierRoles: unknown[] }>} */
   const begun = new Map();
   /** @type {Hook} */
   const beginTest = async (context) => {
     begun.delete(context);
     const relation = classify(context);
     // A subtest is a part of its parent, whose keys, faults and environment must stay.
-    const isPrepared = !relation.endsWith('subtest');
+    const isSubtest = relation.endsWith('subtest');
     const isConcurrent = relation.startsWith('concurrent');
     const info = describe(context);
-    if (isPrepared) {
-      own.rejectConcurrency(relation);
-      await holdRequests(own.prepare());
-      summary.begin(context, info.name, isConcurrent);
-    }
-
-    const earlierRoles = roles.selections;
-    const end = await tests.begin(info, isConcurrent);
-    const endRoles = () => roles.remove((role) => !earlierRoles.includes(role));
-    begun.set(context, { ...info, isPrepared, end: () => end().finally(endRoles) });
+    if (!isSubtest) own.rejectConcurrency(relation);
+    const test = await (isSubtest ? tests.begin(info, 'current', isConcurrent) : holdRequests(own.begin(info, isConcurrent)));
+    begun.set(context, { test, isSubtest, earlierRoles: roles.selections });
   };
 
   const begunFirst = new Set();
   hooks.beforeEach(async (context) => {
     if (!begunFirst.delete(context)) await beginTest(context);
     // The hooks in between may have replaced the environment.
-    else if (begun.get(context)?.isPrepared) await own.start();
+    else if (begun.get(context)?.isSubtest === false) await own.start();
   }, timeout);
   /** @type {Hook} */
   const beginFirst = (context) => {
@@ -203,31 +213,25 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
   hooks.first?.('beforeEach', beginFirst, timeout);
 
   hooks.afterAll(async () => {
-    await tests.reportLateErrors();
-    // Only a hook can fail the block for a notice, so the last review does not wait.
-    await (hooks.postpone?.(() => own.tearDown()) ? review.collect() : own.tearDown());
-    summary.print();
+    await tests.endAbandoned();
+    // Only a hook can fail the block for a notice, so the last notices do not wait.
+    await (hooks.postpone?.(() => own.tearDown()) ? tests.close() : own.tearDown());
+    tests.conclude();
   }, timeout);
 
   /** @type {Hook} */
-  const endTest = async (context) => {
-    const test = begun.get(context);
-    const end = test?.end;
-    if (!end) return;
-    test.end = undefined;
-
-    // A clean-up would change the calls, keys and faults that explain the failure.
-    const errors = test.errors?.() ?? [];
-    if (errors.length > 0 && !test.isInverted) test.report = await report(errors);
-    await end();
+  const endBody = async (context) => {
+    const { test, earlierRoles = [] } = begun.get(context) ?? {};
+    if (!test || test.hasBodyEnded) return;
+    await test.endBody().finally(() => roles.remove((role) => !earlierRoles.includes(role)));
   };
-  /** @type {Fixture['printReport']} */
-  const printReport = async (context, errors = []) => {
-    const test = begun.get(context);
-    process.stderr.write(test?.report ?? (await report([...(test?.errors?.() ?? []), ...errors])));
+  /** @type {Fixture['endTest']} */
+  const endTest = async (context, isSkipped = false) => {
+    const test = begun.get(context)?.test;
+    if (test) await endBody(context).finally(() => tests.end(test, isSkipped));
+    begun.delete(context);
   };
-  const reviewTest = summary.end.bind(summary);
-  return { cluster: own.cluster, timeout, endTest, printReport, reviewTest };
+  return { cluster: own.cluster, timeout, endBody, endTest };
 }
 
 /** Forgets the previous test file, if the next one shares this module. */

@@ -1,15 +1,14 @@
 /** Keeps a test from using credentials that may be real. `keyrum env` decides which ones are, and what replaces them. */
 'use strict';
 
-const { profileSettings, selectsIdentity } = require('./aws-config.js');
-const { SELECTORS } = require('./identity.js');
+const { SELECTORS, profileOf } = require('./keyrum-env.js');
 
 /** @typedef {Record<string, string | undefined>} Environment */
 
 const SECRET = 'AWS_SECRET_ACCESS_KEY';
 
 /** The variables of `keyrum env` that do not select an identity. */
-const OTHER_VARIABLE = /^(?!AWS_)|^AWS_(ENDPOINT_URL|IGNORE_|REGION$|DEFAULT_REGION$)/;
+const OTHER_VARIABLE = /^(?!AWS_)|^AWS_(ENDPOINT_URL|IGNORE_|USE_|REGION$|DEFAULT_REGION$)/;
 
 /** A profile or web identity that the test file selects itself is not the machine's, and its role may be created later. */
 const inherited = { ...process.env };
@@ -33,7 +32,7 @@ class ForeignIdentity {
    */
   async changes() {
     const env = { ...process.env };
-    const checksSelection = SELECTORS.every((name) => env[name] === inherited[name]) && selectsIdentity(env);
+    const checksSelection = SELECTORS.every((name) => env[name] === inherited[name]) && profileOf(env).selectsIdentity;
     const checksKeys = env[SECRET] && env[SECRET] !== 'test';
     if (!checksSelection && !checksKeys) return {};
 
@@ -42,7 +41,7 @@ class ForeignIdentity {
     const changes = Object.fromEntries(decided.filter(([name, value]) => isWanted(name) && value !== env[name]));
     this.#hasSuppliedKeys ||= changes.AWS_ACCESS_KEY_ID === 'test';
 
-    const region = 'AWS_PROFILE' in changes && profileSettings(env).get('region');
+    const region = 'AWS_PROFILE' in changes && profileOf(env).region;
     if (!region) return changes;
     return { ...changes, AWS_REGION: env.AWS_REGION || region, AWS_DEFAULT_REGION: env.AWS_DEFAULT_REGION || region };
   }

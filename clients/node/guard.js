@@ -11,9 +11,9 @@
 const { Socket } = process.getBuiltinModule('node:net');
 const { TLSSocket } = process.getBuiltinModule('node:tls');
 
-const { hasProfileEndpoint } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
 const { KeyrumError } = require('./errors.js');
+const { profileOf } = require('./keyrum-env.js');
 const { AWS_HOST, DEAD_ENDPOINT, ENDPOINT_VARIABLES, isAws } = require('./services.js');
 const { realProcess } = require('./variables.js');
 const { interceptWorkers, sharedByte } = require('./workers.js');
@@ -167,7 +167,7 @@ function workerRefusal(host) {
  */
 function withDeadEndpoints(env) {
   const names = ENDPOINT_VARIABLES.filter((name) => isAws(env[name]));
-  if (!env.AWS_ENDPOINT_URL && !hasProfileEndpoint(env)) names.push('AWS_ENDPOINT_URL');
+  if (!env.AWS_ENDPOINT_URL && !profileOf(env).hasEndpoint) names.push('AWS_ENDPOINT_URL');
   const urls = Object.fromEntries(names.map((name) => [name, DEAD_ENDPOINT]));
   return { ...env, ...urls, AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'false' };
 }

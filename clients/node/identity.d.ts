@@ -1,5 +1,4 @@
 declare const _exports: {
-    SELECTORS: string[];
     followSelectedIdentity: typeof followSelectedIdentity;
     noteOverride: typeof noteOverride;
     selectedIdentity: typeof selectedIdentity;

@@ -6,9 +6,9 @@
  */
 'use strict';
 
-const { SOURCE_VARIABLES, profileSettings, selectsIdentity } = require('./aws-config.js');
 const { interceptChildren } = require('./children.js');
 const { KeyrumError } = require('./errors.js');
+const { SELECTORS, profileOf } = require('./keyrum-env.js');
 const { kmsEndpoint } = require('./role-url.js');
 const { Roles } = require('./roles.js');
 const { ENDPOINT_VARIABLES } = require('./services.js');
@@ -17,8 +17,6 @@ const { realProcess } = require('./variables.js');
 /** @typedef {Record<string, string | undefined>} Environment */
 
 const KEYS = ['AWS_ACCESS_KEY_ID', 'AWS_SECRET_ACCESS_KEY', 'AWS_SESSION_TOKEN'];
-const FILES = ['AWS_CONFIG_FILE', 'AWS_SHARED_CREDENTIALS_FILE'];
-const SELECTORS = ['AWS_PROFILE', 'AWS_ROLE_ARN', ...FILES, ...SOURCE_VARIABLES];
 
 /**
  * The environment before any test could change it.
@@ -41,13 +39,13 @@ function preferSelected(env) {
   const hasOwnKeys = ![undefined, 'test', initial.AWS_ACCESS_KEY_ID].includes(env.AWS_ACCESS_KEY_ID);
   const isChanged = SELECTORS.some((name) => env[name] !== initial[name]);
   if (hasOwnKeys && env.AWS_PROFILE && !isChanged) {
-    const region = profileSettings(env).get('region');
+    const { region } = profileOf(env);
     return { AWS_REGION: region, AWS_DEFAULT_REGION: region, ...env, AWS_PROFILE: undefined };
   }
   // The explorer supplies its keys even if the initial profile has a role. With `credential_source`, the role needs them.
-  const profile = env.AWS_ACCESS_KEY_ID === 'test' && env.AWS_PROFILE ? profileSettings(env) : undefined;
-  const hidesRole = profile?.has('role_arn') && profile.get('credential_source') !== 'Environment';
-  if (hasOwnKeys || !(isChanged || hidesRole) || !selectsIdentity(env)) return env;
+  const profile = env.AWS_ACCESS_KEY_ID === 'test' && env.AWS_PROFILE ? profileOf(env) : undefined;
+  const hidesRole = profile?.role_arn && profile.credential_source !== 'Environment';
+  if (hasOwnKeys || !(isChanged || hidesRole) || !profileOf(env).selectsIdentity) return env;
   return { ...env, ...Object.fromEntries(KEYS.map((name) => [name, undefined])) };
 }
 
@@ -65,7 +63,7 @@ function selectedProvider(config) {
   const env = preferSelected(process.env);
   const [accessKeyId, secretAccessKey, sessionToken] = KEYS.map((name) => env[name]);
   if (accessKeyId && !env.AWS_PROFILE) return async () => ({ accessKeyId, secretAccessKey, sessionToken });
-  if (env.AWS_PROFILE && env.AWS_PROFILE !== initial.AWS_PROFILE && !selectsIdentity(env)) {
+  if (env.AWS_PROFILE && env.AWS_PROFILE !== initial.AWS_PROFILE && !profileOf(env).selectsIdentity) {
     throw new KeyrumError(
       `AWS_PROFILE is ${env.AWS_PROFILE}, but no such profile has credentials: correct it, or call cluster.asRole`,
     );
@@ -116,4 +114,4 @@ function followSelectedIdentity(endpointsOf) {
   return interceptChildren((env) => childVariables(env, endpointsOf));
 }
 
-module.exports = { SELECTORS, followSelectedIdentity, noteOverride, selectedIdentity, selectedProvider };
+module.exports = { followSelectedIdentity, noteOverride, selectedIdentity, selectedProvider };

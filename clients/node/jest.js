@@ -20,19 +20,17 @@ function useCluster(options) {
   // Jest runs no `beforeEach` hooks for concurrent tests, so search the enclosing block for them.
   const classify = () => (hasConcurrentTest(circusState()?.currentlyRunningTest ?? block) ? 'concurrent' : 'alone');
   const hooks = surroundingHooks(block);
-  const { cluster, timeout, endTest, printReport, reviewTest } = fixture(options, hooks, classify, describeTest);
+  const { cluster, timeout, endBody, endTest } = fixture(options, hooks, classify, describeTest);
 
   // Invariants must run before any hook cleans up, but Jest starts with the hooks of the innermost block.
-  const ending = register('afterEach', endTest);
+  const ending = register('afterEach', endBody);
   const runFirst = (/** @type {any} */ entry) => {
     entry?.hooks?.unshift(ending);
     entry?.children?.forEach(runFirst);
   };
   register('beforeAll', async () => runFirst(block));
 
-  const hasFailed = () => circusState()?.currentlyRunningTest?.errors.length > 0;
-  register('afterEach', async () => (hasFailed() ? printReport() : undefined), timeout);
-  keepLast(block, register('afterEach', () => reviewTest(undefined, hasFailed() ? 'failed' : 'passed'), timeout));
+  keepLast(block, register('afterEach', endTest, timeout));
   return cluster;
 }
 
@@ -87,9 +85,9 @@ function keepLast(block, entry) {
 /** Describes the running test. jest-circus stores an error alone, or paired with the place of the test. */
 function describeTest() {
   const test = circusState()?.currentlyRunningTest;
-  const errors = () => test.errors.map((/** @type {unknown} */ error) => (Array.isArray(error) ? error[0] : error));
+  const errors = () => (test?.errors ?? []).map((/** @type {unknown} */ error) => (Array.isArray(error) ? error[0] : error));
   const name = /** @type {any} */ (globalThis).expect.getState().currentTestName ?? '';
-  return { name, errors: test && !test.concurrent ? errors : undefined };
+  return { name, errors };
 }
 
 /** Returns jest-circus's state, which has the tests and their results. Hooks receive neither. */

@@ -36,22 +36,18 @@ function useCluster(options) {
     const { block } = register((hook) => test.after(hook), async () => void running.delete(test));
     if (block?.expectFailure) inverted.add(test);
     // A test that skips itself runs no `afterEach` hooks.
-    test.after(() => endTest(test));
     watchSkip(test);
-    test.after(() => (ranAfterEach.has(test) ? undefined : reviewTest(test, outcomeOf(test))));
+    test.after(() => (ranAfterEach.has(test) ? undefined : endTest(test, skipped.has(test))));
     if (parents.length > 0) return isConcurrent ? 'concurrent-subtest' : 'subtest';
     return isConcurrent ? 'concurrent' : 'alone';
   };
-  const { cluster, endTest, printReport, reviewTest } = fixture(options, surroundingHooks(), classify, describeTest);
+  const { cluster, endBody, endTest } = fixture(options, surroundingHooks(), classify, describeTest);
 
   const { block, entry } = register(afterEach, async (test) => {
     ranAfterEach.add(test);
     // An error skips the remaining hooks, so this one follows those of the test.
-    test.after(() => reviewTest(test, outcomeOf(test)));
-    // The runner records the error of an invariant only after this hook.
-    const violations = await endTest(test).then(() => [], (/** @type {unknown} */ error) => [error]);
-    if ((test.error || violations.length > 0) && !inverted.has(test)) await printReport(test, violations);
-    if (violations.length > 0) throw violations[0];
+    test.after(() => endTest(test, skipped.has(test)));
+    await endBody(test);
   });
   if (block) moveToStart(block.hooks.afterEach, entry);
   return cluster;
@@ -168,13 +164,6 @@ function watchSkip(test) {
     skipped.add(test);
     skip.call(test, message);
   };
-}
-
-/** @param {any} test */
-function outcomeOf(test) {
-  if (skipped.has(test)) return 'skipped';
-  if (inverted.has(test)) return 'inverted';
-  return test.error ? 'failed' : 'passed';
 }
 
 /** @param {any} test */

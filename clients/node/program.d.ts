@@ -1,5 +1,6 @@
 declare const _exports: {
     findProgram: typeof findProgram;
+    isProgram: typeof isProgram;
     packagedProgram: typeof packagedProgram;
 };
 export = _exports;
@@ -15,3 +16,5 @@ declare function findProgram(named?: string): string;
  * @returns {string | undefined}
  */
 declare function packagedProgram(): string | undefined;
+/** @param {string} file */
+declare function isProgram(file: string): boolean;

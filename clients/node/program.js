@@ -59,4 +59,4 @@ function isProgram(file) {
   }
 }
 
-module.exports = { findProgram, packagedProgram };
+module.exports = { findProgram, isProgram, packagedProgram };

@@ -22,27 +22,37 @@ const PROMISES_MAX = 50_000;
 /**
  * Watches the promises that tests wait for, until the returned function is called.
  * @param {string | undefined} runnerFile A further file that calls a test's function.
- * @param {() => (error: unknown) => void} onWait Runs when a wait begins, and returns the listener for its rejection.
+ * @param {(error: unknown, previous: unknown) => void} onRejection `previous` is the error of the wait from which the
+ *   rejected promise was derived, as that of `expect(promise).rejects` is.
  */
-function watchRejections(runnerFile, onWait) {
+function watchRejections(runnerFile, onRejection) {
   const isRunner = (/** @type {NodeJS.CallSite} */ site) => fileOf(site) === runnerFile || RUNNER.test(fileOf(site));
   const tests = new Set();
+  /** @type {WeakMap<Promise<unknown>, { awaited: Promise<unknown>, error?: unknown }>} */
   const waits = new WeakMap();
   let count = 0;
   const init = (/** @type {Promise<unknown>} */ derived, /** @type {Promise<unknown> | undefined} */ awaited) => {
+    // A test may return a promise that it has derived, for which the runner then waits.
+    if (awaited && waits.has(awaited)) return void waits.set(derived, { awaited });
     if (++count > PROMISES_MAX) return;
     const [waiter, caller] = callSites().filter((site) => isRunner(site) || !TRANSPARENT.test(fileOf(site)));
     if (!waiter || isRunner(waiter)) return;
     const id = [fileOf(waiter), waiter.getEnclosingLineNumber(), waiter.getEnclosingColumnNumber()].join();
     // The runner is on the stack only until the test's first `await`.
     if (caller && isRunner(caller) && !/^node:|\/node_modules\//.test(id)) tests.add(id);
-    if (awaited && tests.has(id)) waits.set(derived, { awaited, listener: onWait() });
+    if (awaited && tests.has(id)) waits.set(derived, { awaited });
   };
   const before = (/** @type {Promise<unknown>} */ derived) => {
-    const { awaited, listener } = waits.get(derived) ?? {};
+    const wait = waits.get(derived);
+    if (!wait) return;
+    const { awaited } = wait;
+    const listener = (/** @type {unknown} */ error) => {
+      wait.error = error;
+      onRejection(error, waits.get(awaited)?.error);
+    };
     try {
       // A second listener on a pending promise would cut off asynchronous stack traces.
-      const isRejected = awaited && inspect(awaited, { depth: 0, customInspect: false }).includes('<rejected>');
+      const isRejected = inspect(awaited, { depth: 0, customInspect: false }).includes('<rejected>');
       if (isRejected) Promise.prototype.then.call(awaited, undefined, listener);
     } catch {
       // A subclass of Promise may refuse the call, and an exception in a hook would end the process.

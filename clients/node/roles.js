@@ -8,7 +8,7 @@
  */
 'use strict';
 
-const { profileSettings } = require('./aws-config.js');
+const { profileOf } = require('./keyrum-env.js');
 const { issueSelectionPath, issuedPath, kmsEndpoint, plainUrl, selectionPaths, withPath } = require('./role-url.js');
 const { ENDPOINT_VARIABLES } = require('./services.js');
 const { Override } = require('./variables.js');
@@ -187,7 +187,7 @@ class Roles {
     const { env } = process;
     this.#override.set(Roles.suspendedUrls(env));
     if (!this.isActive || !this.#serves(kmsEndpoint(env))) return;
-    const region = profileSettings(env).get('region');
+    const { region } = profileOf(env);
     const regions = { AWS_REGION: env.AWS_REGION || region, AWS_DEFAULT_REGION: env.AWS_DEFAULT_REGION || region };
     // Some SDKs prefer the last two variables to the session's.
     const unset = { AWS_PROFILE: undefined, AWS_SECURITY_TOKEN: undefined };

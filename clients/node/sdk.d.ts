@@ -14,9 +14,10 @@ export type Redirect = (service: string, url: string | undefined, isExplicit: bo
 declare function redirectClients(choose?: Redirect): void;
 /**
  * Makes requests wait until a cluster is ready, or has failed to start. Returns its argument.
- * @param {Promise<void>} start
+ * @template T
+ * @param {Promise<T>} start
  */
-declare function holdRequests(start: Promise<void>): Promise<void>;
+declare function holdRequests<T>(start: Promise<T>): Promise<T>;
 /** Patches every copy of the SDK, also one that is loaded later, before its first request. */
 declare function patchSdk(): void;
 /**

@@ -8,9 +8,8 @@
 'use strict';
 
 const { adjustCredentials } = require('./credentials.js');
+const { rememberFailure } = require('./error-facts.js');
 const { KeyrumError } = require('./errors.js');
-const { recordFailure } = require('./failed-calls.js');
-const { rememberFailure } = require('./request-ids.js');
 const { plainUrl, withPath } = require('./role-url.js');
 const { Roles } = require('./roles.js');
 const { AWS_HOST, DEAD_ENDPOINT, SERVICES } = require('./services.js');
@@ -46,7 +45,8 @@ function redirectClients(choose) {
 
 /**
  * Makes requests wait until a cluster is ready, or has failed to start. Returns its argument.
- * @param {Promise<void>} start
+ * @template T
+ * @param {Promise<T>} start
  */
 function holdRequests(start) {
   const release = () => starts.delete(start);
@@ -79,11 +79,8 @@ function patchLoadedCopies() {
     adjusted.add(base);
     const { send } = base;
     base.send = function (/** @type {any[]} */ ...args) {
-      if (!SERVICES.has(this.config?.serviceId)) return send.apply(this, args);
-      if (!adjusted.has(this)) adjust(this);
-      const response = send.apply(this, args);
-      // With a callback, there is no promise.
-      return response && process.env.KEYRUM_EXPLORE_READY_FILE ? recordFailure(args[0]?.input, response) : response;
+      if (SERVICES.has(this.config?.serviceId) && !adjusted.has(this)) adjust(this);
+      return send.apply(this, args);
     };
   }
 }
@@ -152,7 +149,7 @@ async function destinationOf(config) {
   const own = config.isCustomEndpoint && (await config.endpoint());
   const url = unlessAws(own && (own.url ?? `${own.protocol}//${own.hostname}:${own.port ?? ''}${own.path ?? ''}`));
   const target = redirect?.(config.serviceId, url, config.isCustomEndpoint);
-  const configured = process.env[SERVICES.get(config.serviceId)?.variable ?? ''] || process.env.AWS_ENDPOINT_URL;
+  const configured = process.env[SERVICES.get(config.serviceId) ?? ''] || process.env.AWS_ENDPOINT_URL;
   const endpoint = target ?? (own ? url : configured);
   return { endpoint, isRedirected: Boolean(target), hasFixture: Boolean(redirect) };
 }

@@ -2,10 +2,7 @@ declare const _exports: {
     AWS_HOST: RegExp;
     DEAD_ENDPOINT: string;
     ENDPOINT_VARIABLES: string[];
-    SERVICES: Map<string, {
-        variable: string;
-        yields: boolean;
-    }>;
+    SERVICES: Map<string, string>;
     isAws: typeof isAws;
 };
 export = _exports;

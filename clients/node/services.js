@@ -1,19 +1,15 @@
 /** The AWS services that Keyrum serves, and how to recognize AWS's own endpoints. */
 'use strict';
 
-/**
- * The services, by the SDK's service ID. The clients of one that `yields` stay with another emulator, whose own
- * services need it too.
- * @type {Map<string, { variable: string, yields: boolean }>}
- */
+/** The endpoint variable of each service, by the SDK's service ID. */
 const SERVICES = new Map([
-  ['KMS', { variable: 'AWS_ENDPOINT_URL_KMS', yields: false }],
-  ['STS', { variable: 'AWS_ENDPOINT_URL_STS', yields: false }],
-  ['IAM', { variable: 'AWS_ENDPOINT_URL_IAM', yields: true }],
-  ['Resource Groups Tagging API', { variable: 'AWS_ENDPOINT_URL_RESOURCE_GROUPS_TAGGING_API', yields: true }],
+  ['KMS', 'AWS_ENDPOINT_URL_KMS'],
+  ['STS', 'AWS_ENDPOINT_URL_STS'],
+  ['IAM', 'AWS_ENDPOINT_URL_IAM'],
+  ['Resource Groups Tagging API', 'AWS_ENDPOINT_URL_RESOURCE_GROUPS_TAGGING_API'],
 ]);
 
-const ENDPOINT_VARIABLES = ['AWS_ENDPOINT_URL', ...[...SERVICES.values()].map(({ variable }) => variable)];
+const ENDPOINT_VARIABLES = ['AWS_ENDPOINT_URL', ...SERVICES.values()];
 
 /** The endpoint while there is no cluster. Nothing listens on this port. */
 const DEAD_ENDPOINT = 'http://127.0.0.1:1';

@@ -1,5 +1,4 @@
 export { Override };
-export { isOn };
 export { realProcess };
 /**
  * The process outside a test framework's sandbox. Jest gives each test file a copy of `process`, but a child process
@@ -10,8 +9,8 @@ declare const realProcess: NodeJS.Process;
 /** Sets variables in `process`, and in the real process if that is another one. */
 declare class Override {
     #private;
-    /** @param {Record<string, string | undefined>} settings `undefined` unsets a variable. */
-    set(settings: Record<string, string | undefined>): void;
+    /** @param {Record<string, string | null | undefined>} settings A missing value unsets a variable. */
+    set(settings: Record<string, string | null | undefined>): void;
     /**
      * Returns whether a variable has been set since the last `undo`.
      * @param {string} name
@@ -23,9 +22,3 @@ declare class Override {
      */
     undo(names?: string[]): void;
 }
-/**
- * Returns the value of an on/off variable.
- * @param {string} variable
- * @param {boolean} byDefault
- */
-declare function isOn(variable: string, byDefault: boolean): boolean;

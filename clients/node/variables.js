@@ -3,8 +3,6 @@
 
 const vm = process.getBuiltinModule('node:vm');
 
-const { KeyrumError } = require('./errors.js');
-
 /**
  * The process outside a test framework's sandbox. Jest gives each test file a copy of `process`, but a child process
  * inherits the environment of the original.
@@ -17,7 +15,7 @@ class Override {
   /** @type {Map<NodeJS.Process, Map<string, string | undefined>>} */
   #originals = new Map([process, realProcess].map((owner) => [owner, new Map()]));
 
-  /** @param {Record<string, string | undefined>} settings `undefined` unsets a variable. */
+  /** @param {Record<string, string | null | undefined>} settings A missing value unsets a variable. */
   set(settings) {
     for (const [owner, values] of this.#originals) {
       for (const [name, value] of Object.entries(settings)) {
@@ -52,26 +50,12 @@ class Override {
 /**
  * @param {NodeJS.Process} owner
  * @param {string} name
- * @param {string | undefined} value
+ * @param {string | null | undefined} value
  */
 function assign({ env }, name, value) {
-  if (value === undefined) delete env[name];
+  if (value == null) delete env[name];
   else env[name] = value;
 }
 
-/**
- * Returns the value of an on/off variable.
- * @param {string} variable
- * @param {boolean} byDefault
- */
-function isOn(variable, byDefault) {
-  const value = process.env[variable];
-  if (!value) return byDefault;
-  if (['1', 'true', 'yes', 'on'].includes(value)) return true;
-  if (['0', 'false', 'no', 'off'].includes(value)) return false;
-  throw new KeyrumError(`${variable} is ${value}: set it to 1 or 0`);
-}
-
 exports.Override = Override;
-exports.isOn = isOn;
 exports.realProcess = realProcess;

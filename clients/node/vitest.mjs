@@ -3,49 +3,44 @@ import { getCallSites } from 'node:util';
 
 import * as vitest from 'vitest';
 
+import { KeyrumError } from './errors.js';
 import { fixture, forgetFile, guardFile } from './fixture.js';
 
 /** @import { Hook, Hooks } from './fixture.js' */
 
 /** @typedef {Record<'beforeAll' | 'afterAll' | 'beforeEach' | 'afterEach' | 'aroundAll', Function[]>} SuiteHooks */
 
-// Vitest 4.1 has moved these exports. A literal would fail the import analysis in a version without these modules.
-const FORMER_MODULES = { functions: 'vitest/suite', runners: 'vitest/runners' };
-const importFormer = (/** @type {string} */ name) => import(name).catch(() => undefined);
 /** @type {any} */
-const runner = Reflect.get(vitest, 'TestRunner') ?? (await importFormer(FORMER_MODULES.functions));
-/** @type {any} */
-const Runner = Reflect.get(vitest, 'TestRunner') ?? (await importFormer(FORMER_MODULES.runners))?.VitestTestRunner;
+const Runner = vitest.TestRunner;
+if (!Runner) throw new KeyrumError('the Keyrum fixture requires Vitest 4.1 or newer: upgrade Vitest');
 
 /** @type {(suite: unknown) => SuiteHooks} */
-const hooksOf = runner?.getSuiteHooks ?? runner?.getHooks;
+const hooksOf = Runner.getSuiteHooks;
 
 let hasEnded = false;
 guardFile(() => hasEnded);
 
 // The process can go on with a file that does not use Keyrum.
-if (Runner) {
-  const { onAfterRunSuite, onBeforeCollect, onBeforeRunSuite } = Runner.prototype;
-  // In the `vm` pools, each file can have its own copy of this module and of `Runner`.
-  /** @type {(suite: any, runner: any) => boolean} */
-  const isVmFile = (suite, { config }) => 'filepath' in suite && config.pool.startsWith('vm');
-  Runner.prototype.onBeforeRunSuite = function (/** @type {any} */ suite) {
-    // A file that is skipped, or has failed to load, gets no `onAfterRunSuite`.
-    hasEnded ||= isVmFile(suite, this) && (suite.result?.state === 'fail' || ['skip', 'todo'].includes(suite.mode));
-    return onBeforeRunSuite?.call(this, suite);
-  };
-  Runner.prototype.onAfterRunSuite = function (/** @type {any} */ suite) {
-    hasEnded ||= isVmFile(suite, this);
-    return onAfterRunSuite?.call(this, suite);
-  };
-  // Otherwise the files share one copy, unless each has its own process.
-  Runner.prototype.onBeforeCollect = function (/** @type {unknown[]} */ ...args) {
-    hasEnded = false;
-    forgetFile();
-    if (this.moduleRunner?.evaluatedModules) guardOnImport(this.moduleRunner);
-    return onBeforeCollect?.apply(this, args);
-  };
-}
+const { onAfterRunSuite, onBeforeCollect, onBeforeRunSuite } = Runner.prototype;
+// In the `vm` pools, each file can have its own copy of this module and of `Runner`.
+/** @type {(suite: any, runner: any) => boolean} */
+const isVmFile = (suite, { config }) => 'filepath' in suite && config.pool.startsWith('vm');
+Runner.prototype.onBeforeRunSuite = function (/** @type {any} */ suite) {
+  // A file that is skipped, or has failed to load, gets no `onAfterRunSuite`.
+  hasEnded ||= isVmFile(suite, this) && (suite.result?.state === 'fail' || ['skip', 'todo'].includes(suite.mode));
+  return onBeforeRunSuite?.call(this, suite);
+};
+Runner.prototype.onAfterRunSuite = function (/** @type {any} */ suite) {
+  hasEnded ||= isVmFile(suite, this);
+  return onAfterRunSuite?.call(this, suite);
+};
+// Otherwise the files share one copy, unless each has its own process.
+Runner.prototype.onBeforeCollect = function (/** @type {unknown[]} */ ...args) {
+  hasEnded = false;
+  forgetFile();
+  if (this.moduleRunner?.evaluatedModules) guardOnImport(this.moduleRunner);
+  return onBeforeCollect?.apply(this, args);
+};
 
 /**
  * Turns the guard on when a file imports this module or one that depends on it, which Vitest takes from its cache.
@@ -85,14 +80,14 @@ export function useCluster(options) {
     return 'alone';
   };
 
-  const endTask = (/** @type {{ task: unknown }} */ { task }) => steps.endTest(task);
+  const endTask = (/** @type {{ task: unknown }} */ { task }) => steps.endBody(task);
   const watched = new WeakSet();
   /** @type {string | undefined} */
   let runnerFile;
   /** @type {(hook: Hook) => (context: import('vitest').TestContext) => Promise<void>} */
   const forTask = (hook) => {
     // With `test.extend`, Vitest requires a hook to destructure its argument.
-    return async ({ task, onTestFailed, onTestFinished }) => {
+    return async ({ task, onTestFinished }) => {
       // The file that calls the hooks also calls the tests.
       runnerFile ??= getCallSites(2, { sourceMap: false })[1].scriptName;
       await hook(task);
@@ -103,30 +98,14 @@ export function useCluster(options) {
       const { afterEach } = hooksOf(task.suite ?? task.file);
       if (!afterEach.includes(endTask)) afterEach.splice(0, Infinity, endTask, ...afterEach, endTask);
 
-      // These run in reverse order. A test that skips itself may run no `afterEach` hooks.
-      if (!task.fails) onTestFailed(() => steps.printReport(task), steps.timeout);
+      // A test that skips itself may run no `afterEach` hooks. These hooks run in reverse order.
       onTestFinished(() => void watched.delete(task));
-      onTestFinished(() => steps.reviewTest(task, outcomeOf(task)), steps.timeout);
-      onTestFinished(() => steps.endTest(task));
+      onTestFinished(() => steps.endTest(task, isSkipped(task)), steps.timeout);
     };
   };
 
-  const hooks = runner && Runner ? surroundingHooks(forTask) : plainHooks(forTask);
-  const steps = fixture(options, hooks, classify, (task) => ({ ...describeTest(task), runnerFile }));
+  const steps = fixture(options, surroundingHooks(forTask), classify, (task) => ({ ...describeTest(task), runnerFile }));
   return steps.cluster;
-}
-
-/**
- * Returns hooks that run in the order of their registration, for a Vitest that does not expose its runner.
- * @param {(hook: Hook) => (context: import('vitest').TestContext) => Promise<void>} forTask Adapts a `beforeEach` hook.
- * @returns {Hooks}
- */
-function plainHooks(forTask) {
-  return {
-    beforeAll: (hook, timeout) => vitest.beforeAll(() => hook(), timeout),
-    beforeEach: (hook, timeout) => vitest.beforeEach(forTask(hook), timeout),
-    afterAll: (hook, timeout) => vitest.afterAll(() => hook(), timeout),
-  };
 }
 
 /**
@@ -134,7 +113,7 @@ function plainHooks(forTask) {
  * @returns {Hooks}
  */
 function surroundingHooks(forTask) {
-  const collector = runner.getCurrentSuite();
+  const collector = Runner.getCurrentSuite();
   /** @type {(kind: keyof SuiteHooks, hook: Hook, timeout: number) => Function} */
   const create = (kind, hook, timeout) =>
     createEntry(collector, kind, kind === 'beforeEach' ? forTask(hook) : () => hook(), timeout);
@@ -171,8 +150,8 @@ function surroundingHooks(forTask) {
       const entry = create(kind, hook, timeout);
       withHooks(collector, (hooks) => own.has(hooks[kind][0]) || hooks[kind].unshift(entry));
 
-      // In Vitest 4.1, `aroundAll` hooks precede all others, which do not run if one of them fails.
-      if (kind !== 'beforeAll' || !('aroundAll' in vitest)) return;
+      // `aroundAll` hooks precede all others, which do not run if one of them fails.
+      if (kind !== 'beforeAll') return;
       const surround = (/** @type {() => Promise<void>} */ runSuite) => hook().then(runSuite).finally(tearDown);
       const around = createEntry(collector, 'aroundAll', surround, timeout);
       withHooks(collector, ({ aroundAll }) => aroundAll.length > 0 && aroundAll.unshift(around));
@@ -281,14 +260,14 @@ function runAfterSuite(suite, step) {
 }
 
 /** @param {import('vitest').RunnerTestCase} task */
-function outcomeOf({ result, fails }) {
-  if (result?.state === 'skip' || Reflect.get(result ?? {}, 'pending')) return 'skipped';
-  if (fails) return 'inverted';
-  return result?.state === 'fail' ? 'failed' : 'passed';
+function isSkipped({ result }) {
+  return result?.state === 'skip' || Boolean(Reflect.get(result ?? {}, 'pending'));
 }
 
 /** @param {import('vitest').RunnerTestCase} task */
 function describeTest(task) {
   const name = vitest.expect.getState().currentTestName ?? task.name;
-  return { name, errors: () => task.result?.errors ?? [], isInverted: task.fails };
+  // A test that is retried or repeated keeps the errors of its earlier attempts.
+  const earlierCount = task.result?.errors?.length ?? 0;
+  return { name, errors: () => task.result?.errors?.slice(earlierCount) ?? [], isInverted: task.fails };
 }

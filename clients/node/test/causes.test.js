@@ -30,6 +30,6 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
   test(`under ${name}, a passing test makes no further request`, async () => {
     const { status, output } = await run(process.execPath, args, { CAUSES: 'pass' });
     assert.equal(status, 0, output);
-    assert.deepEqual(new Set(output.match(/(?<=<request )\w+/g)), new Set(['reset', 'review']));
+    assert.deepEqual(new Set(output.match(/(?<=<request )[\w/]+/g)), new Set(['test/begin', 'test/end']));
   });
 }

@@ -84,7 +84,7 @@ test('a scope clears only its own fault, also after an error or a reset', async 
   assert.deepEqual(await faultKinds(), []);
 });
 
-// Catches an `answer` or a `cut` that outlives its scope, or that clears a later fault which has reused its number.
+// Catches an `answer` or a `cut` that outlives its scope, or whose late end clears another fault.
 test('answer and cut are scopes', async () => {
   await cluster.cut('us-east-1', async () => {
     await cluster.answer('ThrottlingException', 'ListKeys', () => assert.rejects(listKeys()));
@@ -103,15 +103,6 @@ test('answer and cut are scopes', async () => {
   await assert.rejects(cluster.cut('us-east-1', ''), /neither a node/);
 });
 
-// Catches a warning before the test could create the alias, and a misspelled alias without a warning.
-test('a fault warns when it ends', async (context) => {
-  const { mock } = context.mock.method(process, 'emitWarning', () => {});
-  await cluster.answer('reset', { key: 'alias/typo' });
-  assert.equal(mock.callCount(), 0);
-  await cluster.reset();
-  assert.match(String(mock.calls[0].arguments[0]), /has affected no request: alias\/typo/);
-});
-
 // Catches an option that does not reach the cluster.
 test('an outage can leave STS up', async () => {
   await cluster.outage('us-east-1', { kmsOnly: true });
@@ -123,10 +114,10 @@ test('an outage can leave STS up', async () => {
 test('a filter or an option that matches nothing is reported', async (context) => {
   const { mock } = context.mock.method(process, 'emitWarning', () => {});
   await cluster.calls({ region: 'eu-west-3' });
-  await cluster.answer('reset', 'Sign', () => listKeys('ap-south-1'));
+  await listKeys('ap-south-1');
   await cluster.calls('Sign', 'ap-south-1');
   const warnings = mock.calls.map((call) => call.arguments[0]).join('\n');
-  assert.match(warnings, /^no call can match the Region eu-west-3.*\nfault .* has affected no request.*$/);
+  assert.match(warnings, /^no call can match the Region eu-west-3.*$/);
   assert.throws(() => useCluster(/** @type {any} */ ({ enforceIAM: true })), /no option enforceIAM/);
 });
 

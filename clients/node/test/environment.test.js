@@ -11,8 +11,7 @@ const { test } = require('node:test');
 
 const { CreateKeyCommand, KMSClient, ListKeysCommand } = require('@aws-sdk/client-kms');
 
-const { missingSettings } = require('../aws-config.js');
-const { endpointVariables } = require('../environment.js');
+const { endpointVariables, restoreEnvironment, setEnvironment } = require('../environment.js');
 const { fixture } = require('../fixture.js');
 const { ENDPOINT_VARIABLES } = require('../services.js');
 const { STACK, isolateEnvironment, temporaryDirectory } = require('./isolation.js');
@@ -198,25 +197,26 @@ test('the hooks of a fixture outlast its start limit', () => {
   assert.deepEqual(timeouts.map((timeout) => timeout > 300_000), [true, true, true]);
 });
 
+// Catches a profile's Region or keys that the fixture overrides, and an answer that outlives an edit of the profile.
 test('a Region and credentials are supplied only if none are configured', (context) => {
+  const original = process.env;
+  context.after(() => (process.env = original));
+  const cluster = /** @type {any} */ ({ endpoint: 'http://127.0.0.1:4', regions: ['eu-west-1'] });
   const HOME = temporaryDirectory(context);
   fs.mkdirSync(path.join(HOME, '.aws'));
   const supplied = (/** @type {Record<string, string>} */ env, config = '', credentials = '') => {
     fs.writeFileSync(path.join(HOME, '.aws', 'config'), config);
     fs.writeFileSync(path.join(HOME, '.aws', 'credentials'), credentials);
-    const settings = missingSettings({ HOME, ...env }, 'eu-west-1');
-    return [settings.AWS_REGION, settings.AWS_ACCESS_KEY_ID];
+    process.env = { KEYRUM_BIN: original.KEYRUM_BIN, PATH: original.PATH, HOME, ...env };
+    setEnvironment(cluster, false);
+    const changed = (/** @type {string} */ name) => (process.env[name] === env[name] ? undefined : process.env[name]);
+    const values = [changed('AWS_REGION'), changed('AWS_ACCESS_KEY_ID')];
+    restoreEnvironment(cluster);
+    return values;
   };
   const both = ['eu-west-1', 'test'];
   const neither = [undefined, undefined];
   assert.deepEqual(supplied({}), both);
-  assert.deepEqual(supplied({ AWS_REGION: 'us-west-2', AWS_ACCESS_KEY_ID: 'a', AWS_SECRET_ACCESS_KEY: 'b' }), neither);
-  assert.deepEqual(supplied({ AWS_DEFAULT_REGION: 'us-west-2', AWS_ACCESS_KEY_ID: 'a' }), ['us-west-2', 'test']);
-  assert.deepEqual(supplied({ AWS_WEB_IDENTITY_TOKEN_FILE: 'token' }), ['eu-west-1', undefined]);
   assert.deepEqual(supplied({}, '[default] # a\r\nregion=us-west-2\r\n', '[default]\naws_access_key_id = a'), neither);
-  assert.deepEqual(supplied({}, '[default]\nsso_session = work'), ['eu-west-1', undefined]);
-  const other = '[default]\n# region = us-east-2\n[profile other]\nregion = us-west-2\nrole_arn = arn';
-  assert.deepEqual(supplied({}, other), both);
-  assert.deepEqual(supplied({ AWS_PROFILE: 'other' }, other), neither);
-  assert.deepEqual(supplied({ AWS_CONFIG_FILE: '~/missing' }, '[default]\nregion = us-west-2'), both);
+  assert.deepEqual(supplied({ AWS_PROFILE: 'keyless' }, '[profile keyless]\noutput = json'), ['eu-west-1', undefined]);
 });

@@ -57,10 +57,12 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
     }
     if (name === 'Vitest') assert.match(started.output, /a file's fixture reached the cluster/);
 
-    const failed = await run(process.execPath, args, { HOOKS: '1', KEYRUM_REGIONS: 'nowhere' });
-    assert.equal(failed.status, 1, failed.output);
-    assert.match(failed.output, /later afterAll reached nothing/);
-    assert.doesNotMatch(failed.output, /reached (?!nothing)/);
+    for (const [variable, value] of Object.entries({ KEYRUM_REGIONS: 'nowhere', KEYRUM_BIN: 'missing' })) {
+      const failed = await run(process.execPath, args, { HOOKS: '1', [variable]: value });
+      assert.equal(failed.status, 1, failed.output);
+      assert.match(failed.output, /later afterAll reached nothing/);
+      assert.doesNotMatch(failed.output, /reached (?!nothing)/);
+    }
   });
 
   // Catches a request, a child or a real secret that reaches AWS, and a notice that an expected failure hides.
@@ -82,7 +84,7 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
   });
 
   // Catches a notice that is lost in a reset, has the wrong test's name, or fails a test that is not strict.
-  test(`${name} tests get their notices in a summary, or fail for them`, async () => {
+  test(`${name} tests print their notices, or fail for them`, async () => {
     const { status, output } = await run(process.execPath, args, { NOTICES: '1', KEYRUM_STRICT: '0' });
     assert.equal(status, 0, output);
     const named = [...output.matchAll(/keyrum: (.*?): (fault|a client)/g)].map((match) => match[1]);

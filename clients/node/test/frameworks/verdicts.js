@@ -32,6 +32,13 @@ const PROGRAMS = {
     if ((await PROGRAMS.correctResponds(rows)) !== 200) throw new Error('unavailable');
     return 200;
   },
+  async correctChains(rows) {
+    try {
+      return await PROGRAMS.correctPropagates(rows);
+    } catch (cause) {
+      throw new Error(`cannot store ${CARD}`, { cause });
+    }
+  },
   correctResponds: (rows) => PROGRAMS.correctPropagates(rows).catch(() => 503),
 };
 
@@ -186,12 +193,49 @@ const EXAMINATIONS = {
   },
 };
 
+/** Fails with `wrong user` while KMS works. Otherwise its error has the KMS error as its cause, and shows the card. */
+async function deny() {
+  await PROGRAMS.correctChains([]);
+  throw new RangeError(DENIAL);
+}
+
+/** Checks of the error that `deny` has thrown. Those named `leak` find the card in it. */
+const ERROR_CHECKS = {
+  equal: (error) => assert.equal(error.message, DENIAL),
+  name: (error) => assert.deepEqual(error.name, 'RangeError'),
+  toBe: (error, expect) => expect(error.message).toBe(DENIAL),
+  leakNegation: (error) => assert.ok(!error.message.includes(CARD)),
+  leakDiffers: (error) => assert.notEqual(error.message, `cannot store ${CARD}`),
+  leakPattern: (error) => assert.match(error.message, /^\D*$/),
+  leakToBe: (error, expect) => expect(error.message).not.toBe(`cannot store ${CARD}`),
+  leakToContain: (error, expect) => expect(error.message).not.toContain(CARD),
+  leakToMatch: (error, expect) => expect(error.message).toMatch(/^\D*$/),
+  leakAsymmetric: (error, expect) => expect(error.message).toEqual(expect.not.stringContaining(CARD)),
+};
+
+/** Assertions that `deny` fails with a certain error. */
+const REJECTIONS = {
+  object: async (run) => await assert.rejects(run(), { message: DENIAL }),
+  class: async (run) => await assert.rejects(run(), RangeError),
+  toThrowText: (run, expect) => expect(run()).rejects.toThrow(DENIAL),
+  toThrowPattern: (run, expect) => expect(run()).rejects.toThrow(/wrong/),
+  toThrowClass: (run, expect) => expect(run()).rejects.toThrow(RangeError),
+  toBeInstanceOf: (run, expect) => expect(run()).rejects.toBeInstanceOf(RangeError),
+  toMatchObject: (run, expect) => expect(run()).rejects.toMatchObject({ message: DENIAL }),
+  leakValidator: async (run) => await assert.rejects(run(), (error) => !error.message.includes(CARD)),
+  leakToThrow: (run, expect) => expect(run()).rejects.not.toThrow(CARD),
+  leakAsymmetric: (run, expect) => expect(run()).rejects.toMatchObject({ message: expect.not.stringContaining(CARD) }),
+};
+
 /**
- * @param {import('../../index.js').Cluster} cluster
- * @param {{ test: Function, expect?: Function, spy: Function }} framework
+ * @param {typeof import('../../jest.js').useCluster} useCluster
+ * @param {Record<'test' | 'describe' | 'afterEach' | 'failingTest' | 'spy', Function>
+ *   & { expect?: Function, retriedTest?: Function }} framework
  */
-function verdicts(cluster, { test, expect, spy }) {
-  const define = (name, body) => new RegExp(process.env.VERDICTS).test(name) && test(name, body);
+function verdicts(useCluster, { test, describe, afterEach, failingTest, retriedTest, expect, spy }) {
+  const cluster = useCluster();
+  const isSelected = (name) => new RegExp(process.env.VERDICTS).test(name);
+  const define = (name, body, add = test) => isSelected(name) && add(name, body);
   for (const [programName, program] of Object.entries(PROGRAMS)) {
     for (const way of ['block', 'invariant', 'undeclared']) {
       for (const [spelling, check] of Object.entries({ ...SPELLINGS, ...(expect && MATCHERS) })) {
@@ -207,7 +251,7 @@ function verdicts(cluster, { test, expect, spy }) {
       }
     }
   }
-  for (const program of [PROGRAMS.correctPropagates, PROGRAMS.correctWraps]) {
+  for (const program of [PROGRAMS.correctPropagates, PROGRAMS.correctWraps, PROGRAMS.correctChains]) {
     define(`${program.name} returned`, () => program([]));
     define(`${program.name} in parallel`, async () => void (await Promise.all([program([]), program([])])));
     define(`${program.name} resolves`, async () => {
@@ -231,6 +275,14 @@ function verdicts(cluster, { test, expect, spy }) {
     }
   }
   for (const [name, examine] of Object.entries(EXAMINATIONS)) define(`${name} examined`, examine.bind(null, expect));
+  const available = (checks) => Object.entries(checks).filter(([, check]) => expect || check.length === 1);
+  for (const [name, check] of available(ERROR_CHECKS)) {
+    define(`${name} of the error`, async () => check(await deny().catch((error) => error), expect));
+  }
+  for (const [name, check] of available(REJECTIONS)) {
+    // Only the waits of the test's own function count, so the check must not have a wrapper.
+    define(`${name} of the rejection`, check.bind(null, deny, expect));
+  }
   define('buggyLoses returned', () => PROGRAMS.buggyLoses([]));
   // The framework calls this function too, but it is not a test.
   const swallow = async () => void (await encrypt().catch(() => {}));
@@ -248,6 +300,24 @@ function verdicts(cluster, { test, expect, spy }) {
     cluster.invariant(async () => (await encrypt()) && !rows.includes(CARD));
     await PROGRAMS.buggyLeaks(rows);
   });
+  define('correct group', () => Promise.any([encrypt(), encrypt()]));
+  define('buggy group', () => Promise.any([encrypt(), Promise.reject(new Error('a row is lost'))]));
+  define('correct unanswered', () => new KMS({ maxAttempts: 1, endpoint: 'http://127.0.0.1:2' }).listKeys({}));
+  define('correct inverted', async () => void (await deny()), failingTest);
+  define('correct with set-up', async () => void (await cluster.setup(() => cluster.setup(() => {}))));
+  const cleanUps = [];
+  afterEach(() => cleanUps.pop()?.());
+  define('correct clean-up', () => encrypt().catch(() => {}).then(() => void cleanUps.push(encrypt)));
+  if (isSelected('correct nested')) {
+    describe('correct', () => {
+      const inner = useCluster();
+      test('nested', async () => {
+        inner.invariant(() => true);
+        await encrypt();
+      });
+    });
+  }
+  if (retriedTest) define('buggy retried', () => encrypt(), retriedTest);
 }
 
 module.exports = { verdicts };
