@@ -15,27 +15,11 @@ from ._types import Facts
 
 READY_FILE_VARIABLE = "KEYRUM_EXPLORE_READY_FILE"
 
-# The attribute that marks an exception which has left a `may_fail` block.
-ACCEPTABLE = "_keyrum_acceptable"
-
 
 def explorer_facts() -> Facts | None:
     """Return the addresses of the explorer's cluster, or None if this process does not run under the explorer."""
     path = os.environ.get(READY_FILE_VARIABLE)
     return read_ready_file(Path(path)) if path else None
-
-
-def notify_explorer(route: str, body: Mapping[str, object] | None = None) -> None:
-    """Send a report to the explorer, if this process runs under it."""
-    if explorer := explorer_facts():
-        ControlApi(explorer["endpoint"]).request("POST", f"explore/{route}", body)
-
-
-def accept_failure(error: BaseException | None) -> None:
-    """Declare an exception acceptable. The explorer learns of it at once, because the test may catch it and pass."""
-    if error is not None:
-        vars(error)[ACCEPTABLE] = True
-        notify_explorer("failure", {"kind": "safe"})
 
 
 def require_enforcement(control: ControlApi) -> None:

@@ -21,7 +21,7 @@ from typing import Any, Callable
 
 from ._environment import Override
 from ._patches import patched
-from ._program import KeyrumError
+from ._program import ExactEnvironment, KeyrumError
 
 # Takes a child's environment and whether the child is a fork. Returns the variables to set, or None for those to unset.
 Changes = Callable[[Mapping[str, str], bool], Mapping[str, "str | None"]]
@@ -46,10 +46,6 @@ _starting: set[tuple[int, int]] = set()
 
 # The variables that the audit hook has changed in the C library's environment, but not in `os.environ`.
 _lent: set[str] = set()
-
-
-class ExactEnvironment(dict[str, str]):
-    """The environment of a child that must get no further variables."""
 
 
 @contextlib.contextmanager

@@ -48,6 +48,11 @@ class ControlApi:
                 return response.status, response.read().decode()
         except (OSError, http.client.HTTPException) as error:
             raise KeyrumError(f"cannot reach the cluster at {self._endpoint}: {error}") from error
+        except Exception as error:
+            raise KeyrumError(
+                f"cannot reach the cluster at {self._endpoint}: {error}\nIf a plugin blocks sockets, allow the "
+                "cluster's host. For pytest-socket, pass --allow-hosts=127.0.0.1"
+            ) from error
 
     def request(self, method: str, path: str, body: Mapping[str, object] | None = None) -> Any:
         """Send a request for a path below `/_keyrum/`, and return the decoded response."""

@@ -11,6 +11,8 @@ A client that has only the default credentials follows the environment, in which
 from __future__ import annotations
 
 import copy
+import functools
+import importlib
 import inspect
 import os
 from typing import Any
@@ -37,8 +39,14 @@ class ClusterCredentials:
         self._cluster = cluster
         self._substitutes: dict[tuple[Any, int], Any] = {}
 
-    def for_client(self, client: Any, endpoint: str) -> Any:
-        """Return the credentials for a botocore or aiobotocore client's request to the cluster's `endpoint`."""
+    def apply(self, client: Any, context: dict[str, Any], endpoint: str) -> None:
+        """Put the credentials into the context of a botocore or aiobotocore request to the cluster's `endpoint`."""
+        credentials = context.setdefault("signing", {})["request_credentials"] = self._for_client(client, endpoint)
+        if hasattr(credentials, "_invalidate"):
+            handler = functools.partial(_renew_if_rejected, client.meta.service_model)
+            client.meta.events.register("response-received", handler, unique_id="keyrum-renew-if-rejected")
+
+    def _for_client(self, client: Any, endpoint: str) -> Any:
         own = client._request_signer._credentials
         if self._cluster._roles.replaces(own):
             # The role's session is supplied when the request is signed.
@@ -48,8 +56,9 @@ class ClusterCredentials:
         unusable = SIGN_IN_METHODS if plain_url(client.meta._endpoint_url) == endpoint else AMBIENT_METHODS
         if not self._follows_environment(own, unusable):
             return self._usable(own, unusable, is_async=is_async)
-        selected = self._usable(self._from_environment(), SIGN_IN_METHODS, is_async=False).get_frozen_credentials()
-        return _classes(is_async=is_async)[0](selected.access_key, selected.secret_key, selected.token)
+
+        selected = self._usable(self._from_environment(), SIGN_IN_METHODS, is_async=False)
+        return _for_async_client(selected) if is_async else selected
 
     def role_path(self, client: Any) -> str:
         """Return the path of `environment_of` that applies to a client's request, or an empty string."""
@@ -96,28 +105,60 @@ class ClusterCredentials:
         return self._substitute(own, unusable, is_async=is_async)
 
     def _substitute(self, own: Any, unusable: tuple[str, ...], *, is_async: bool) -> Any:
-        static, deferred = _classes(is_async=is_async)
         if own is None or _method(own) in unusable:
-            return static("test", "test")
+            return _class("Credentials", is_async=is_async)("test", "test")
         if _method(own) is None:
             return own
         key = (own, self._cluster._generation)
         if key not in self._substitutes:
-            refresh = own._refresh_using
-            fetcher: Any = getattr(refresh, "__self__", refresh)
-            # A profile with `mfa_serial` wraps the fetcher's method in an object that allows only one call.
-            fetcher = getattr(getattr(fetcher, "_refresh", None), "__self__", fetcher)
-            if hasattr(fetcher, "_assume_kwargs"):
-                fetcher = copy.copy(fetcher)
-                # The original cache can hold a session from AWS, and can be a directory that the AWS CLI shares.
-                fetcher._cache = {}
-                # The cluster rejects MFA with a reason, whereas a prompt would block the test.
-                fetcher._mfa_prompter = lambda _: "000000"
-                if source := getattr(fetcher, "_source_credentials", None):
-                    fetcher._source_credentials = self._substitute(source, unusable, is_async=is_async)
-                refresh = fetcher.fetch_credentials
-            self._substitutes.setdefault(key, deferred(refresh, own.method))
+            self._substitutes.setdefault(key, self._copy(own, unusable, is_async=is_async))
         return self._substitutes[key]
+
+    def _copy(self, own: Any, unusable: tuple[str, ...], *, is_async: bool) -> Any:
+        """Return credentials that are fetched on first use, and that are refreshed whenever `own` would be."""
+        refresh = own._refresh_using
+        fetcher: Any = getattr(refresh, "__self__", refresh)
+        # A profile with `mfa_serial` wraps the fetcher's method in an object that allows only one call.
+        fetcher = getattr(getattr(fetcher, "_refresh", None), "__self__", fetcher)
+        has_fetcher = hasattr(fetcher, "_assume_kwargs")
+        if has_fetcher:
+            fetcher = copy.copy(fetcher)
+            # The original cache can hold a session from AWS, and can be a directory that the AWS CLI shares.
+            fetcher._cache = {}
+            # The cluster rejects MFA with a reason, whereas a prompt would block the test.
+            fetcher._mfa_prompter = lambda _: "000000"
+            if source := getattr(fetcher, "_source_credentials", None):
+                fetcher._source_credentials = self._substitute(source, unusable, is_async=is_async)
+            refresh = fetcher.fetch_credentials
+
+        # Only some sources, and only in a recent botocore, replace a session that a service has rejected.
+        if not hasattr(own, "_invalidate"):
+            return _class("DeferredRefreshableCredentials", is_async=is_async)(refresh, own.method)
+        cache = {"invalidate_provider_cache": fetcher._invalidate} if has_fetcher else {}
+        return _class("_DeferredResilientRefreshableCredentials", is_async=is_async)(refresh, own.method, **cache)
+
+
+def _renew_if_rejected(service_model: Any, context: dict[str, Any], **response: Any) -> None:
+    """Show a response to the substitute that signed its request, as botocore does for a client's own credentials."""
+    credentials = context.get("signing", {}).get("request_credentials")
+    if hasattr(credentials, "_invalidate"):
+        from botocore.client import AuthErrorInvalidationHandler
+
+        signed = {"signing_access_key": credentials._access_key}
+        AuthErrorInvalidationHandler(credentials, service_model).invalidate_on_auth_error(context=signed, **response)
+
+
+def _for_async_client(credentials: Any) -> Any:
+    """Return botocore's credentials in the form that aiobotocore needs."""
+
+    class Awaitable:
+        def __getattr__(self, name: str) -> Any:
+            return getattr(credentials, name)
+
+        async def get_frozen_credentials(self) -> Any:
+            return credentials.get_frozen_credentials()
+
+    return Awaitable()
 
 
 def _method(credentials: Any) -> str | None:
@@ -125,12 +166,8 @@ def _method(credentials: Any) -> str | None:
     return str(credentials.method) if hasattr(credentials, "_refresh_using") else None
 
 
-def _classes(*, is_async: bool) -> tuple[Any, Any]:
-    """Return the classes of static credentials, and of credentials that are fetched on first use."""
+def _class(name: str, *, is_async: bool) -> Any:
+    """Return a class of botocore's credentials, or its counterpart in aiobotocore."""
     if is_async:
-        from aiobotocore.credentials import AioCredentials, AioDeferredRefreshableCredentials
-
-        return AioCredentials, AioDeferredRefreshableCredentials
-    from botocore.credentials import Credentials, DeferredRefreshableCredentials
-
-    return Credentials, DeferredRefreshableCredentials
+        return getattr(importlib.import_module("aiobotocore.credentials"), f"Aio{name.lstrip('_')}")
+    return getattr(importlib.import_module("botocore.credentials"), name)

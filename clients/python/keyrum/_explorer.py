@@ -12,7 +12,7 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
 from . import _flags, _process
 from ._program import KeyrumError, find_program
@@ -56,7 +56,7 @@ class Exploration:
 
     `selectors` holds each pattern, fault and accepted finding in the arguments, and whether it matched anything.
     `required` holds each `--must-fail-over` selector with a pattern, and whether it matched a call.
-    `unclear` lists the unclear cases that are not accepted. With `--strict=false`, the status can still be `passed`.
+    `unclear` holds the output's paragraphs on unclear cases. With `--strict=false`, the status can still be `passed`.
     """
 
     status: Status
@@ -65,11 +65,6 @@ class Exploration:
     selectors: Mapping[str, bool] = field(default_factory=dict)
     required: Mapping[str, bool] = field(default_factory=dict)
     unclear: Sequence[str] = ()
-
-    @property
-    def unclear_details(self) -> list[str]:
-        """The paragraphs of the output that each show a failed assertion, its line and a replay command."""
-        return re.findall(r"^Unclear: .*(?:\n  .*)+", self.output, re.MULTILINE)
 
 
 def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
@@ -110,8 +105,7 @@ def explore(
     finally:
         result_file.unlink(missing_ok=True)
     status: Status = "no-calls" if result["baseline"] == "no-calls" else STATUS_BY_EXIT_CODE[code]
-    cases = [case for call in result["calls"] for case in call["cases"].values()]
-    if {case["verdict"] for case in cases} == {"skipped"}:
+    if status == "inconclusive" and result.get("nothing_explored"):
         status = "skipped"
     selectors = result["selectors"]
     reasons = [reason for reason in result["reasons"] if not _is_about_shared(reason, selectors, is_shared)]
@@ -121,28 +115,8 @@ def explore(
     # A selector that matches a call, but none of the selected faults, is only a warning and has no reason.
     matched = selectors.keys() - {reason.partition(" ")[0] for reason in result["reasons"]}
     required = {selector: selector in matched for selector in required_selectors(arguments)}
-    # The session's summary explains this verdict once, in place of each test's legend.
-    output = re.sub(r"^  unclear: .*\n", "", output, flags=re.MULTILINE)
-    return Exploration(status, summary, output, selectors, required, _list_unclear(result["calls"]))
-
-
-def _list_unclear(calls: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return the lines for each different failure in unclear cases: the statement, its message and those cases."""
-    cases: dict[tuple[str, ...], list[str]] = {}
-    for call in calls:
-        for fault, case in call["cases"].items():
-            if case["verdict"] == "unclear" and not case["accepted"]:
-                # A test that has not reported its failure has no assertion.
-                assertion = case.get("assertion", {})
-                place = ": ".join(filter(None, [assertion.get("location"), *assertion.get("output", [])[:1]]))
-                operation = call["id"].split("/")[1]
-                message = [f"  {line}" for line in assertion.get("output", [])[1:2]]
-                cases.setdefault((place or "the test", *message), []).append(f"{fault} at {operation}")
-
-    lines = []
-    for failure, names in cases.items():
-        lines += [*failure, f"  fails under {', '.join(dict.fromkeys(names))}"]
-    return lines
+    unclear = re.findall(r"^Unclear: .*(?:\n  .*)+", output, re.MULTILINE)
+    return Exploration(status, summary, output, selectors, required, unclear)
 
 
 def required_selectors(arguments: Sequence[str]) -> list[str]:

@@ -7,18 +7,17 @@ from collections.abc import Mapping
 
 from ._environment import (
     REGION_VARIABLES,
-    ROOT_KEYS,
     Override,
     client_variables,
     endpoint_variables,
-    has_global_endpoint,
     identity_variables,
     is_own_endpoint,
-    keyrum_endpoint,
-    region_variables,
+    keyrum_endpoints,
+    other_emulators,
     set_variable,
 )
 from ._foreign import KEY_ID, ForeignIdentity
+from ._profiles import ROOT_KEYS, profiles
 from ._program import KeyrumError
 from ._role_url import kms_endpoint, plain_url
 from ._roles import Roles
@@ -63,14 +62,12 @@ class FixtureEnvironment:
 
         variables = client_variables(endpoint, region, forwards=forwards)
         self._endpoints = {name: endpoint for name in variables if name.startswith("AWS_ENDPOINT_URL_")}
-        for_child = endpoint_variables(endpoint, forwards=forwards, for_child=True)
+        for_child = endpoint_variables(endpoint, region, forwards=forwards, for_child=True)
         self._child_endpoints = {name: endpoint for name in for_child if name in ENDPOINT_VARIABLES}
         if is_early:
             self._child_region = region
-            open_choices = [
-                each.endpoint_variable for each in SERVICES.values() if each.yields and not keyrum_endpoint(each)
-            ]
-            withheld = (*REGION_VARIABLES, *open_choices)
+            open_choices = {each.endpoint_variable for each in SERVICES.values() if each.yields}
+            withheld = {*REGION_VARIABLES, *open_choices.difference(keyrum_endpoints())}
             variables = {name: value for name, value in variables.items() if name not in withheld}
 
         try:
@@ -99,13 +96,13 @@ class FixtureEnvironment:
         endpoints = self._endpoints if is_fork else self._child_endpoints
         missing: dict[str, str | None] = {name: endpoint for name, endpoint in endpoints.items() if strays(name)}
         # The child may have its own profile, with another emulator.
-        if has_global_endpoint(environment):
-            missing.pop(GLOBAL_ENDPOINT_VARIABLE, None)
+        if GLOBAL_ENDPOINT_VARIABLE in missing and GLOBAL_ENDPOINT_VARIABLE in other_emulators(environment):
+            del missing[GLOBAL_ENDPOINT_VARIABLE]
         # This variable tells a nested fixture that AWS_ENDPOINT_URL is not another emulator's.
         if GLOBAL_ENDPOINT_VARIABLE in missing:
             missing["KEYRUM_ENDPOINT"] = missing[GLOBAL_ENDPOINT_VARIABLE]
         if self._child_region:
-            missing |= region_variables(self._child_region, environment)
+            missing |= profiles.ask(environment, region=self._child_region)["region"]
         return {**missing, **self._identity_changes(environment)}
 
     def _identity_changes(self, environment: Mapping[str, str]) -> Mapping[str, str | None]:

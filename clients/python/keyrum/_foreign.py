@@ -8,9 +8,9 @@ import subprocess
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from ._children import ExactEnvironment
-from ._environment import REGION_VARIABLES, ROOT_KEYS, identity_variables, profile_settings, selects_identity
-from ._program import KeyrumError, find_program
+from ._environment import REGION_VARIABLES, identity_variables, profile_region, selects_identity
+from ._profiles import ROOT_KEYS, file_times, profiles
+from ._program import ExactEnvironment, KeyrumError, find_program
 
 if TYPE_CHECKING:
     from ._environment import DefaultIdentity
@@ -44,18 +44,19 @@ class ForeignIdentity:
         changes = {
             name: value for name, value in self._decide(environment).items() if checks_selection or name == SECRET
         }
-        if "AWS_PROFILE" in changes and (region := profile_settings(environment).get("region")):
-            changes |= {name: environment.get(name) or region for name in REGION_VARIABLES}
+        if "AWS_PROFILE" in changes:
+            changes |= profile_region(environment)
         if checks_selection and changes.keys() - {SECRET}:
             self._default.add({name: value for name, value in {**environment, **changes}.items() if value})
         return changes
 
     def _decide(self, environment: Mapping[str, str]) -> dict[str, str | None]:
-        profile = profile_settings(environment)
+        known = profiles.ask_about_profile(environment)
         keys = tuple(map(environment.get, (*ROOT_KEYS, "AWS_SESSION_TOKEN")))
-        identity = (keys, identity_variables(environment), tuple(profile.items()))
+        identity = (keys, identity_variables(environment), file_times(known))
         # Whether the cluster has a web identity's role depends on the test's fixtures.
-        if identity not in self._decisions or TOKEN_FILE in environment or "web_identity_token_file" in profile:
+        has_web_identity = TOKEN_FILE in environment or known["profile"].get("web_identity_token_file")
+        if identity not in self._decisions or has_web_identity:
             self._decisions[identity] = self._ask(environment)
         return self._decisions[identity]
 
@@ -74,6 +75,6 @@ class ForeignIdentity:
                 return {}
             raise KeyrumError(done.stderr.strip() or done.stdout.strip())
 
-        others = ("AWS_ENDPOINT_URL", "AWS_IGNORE_", *REGION_VARIABLES)
+        others = ("AWS_ENDPOINT_URL", "AWS_IGNORE_", "AWS_USE_", *REGION_VARIABLES)
         variables = json.loads(done.stdout).items()
         return {name: value for name, value in variables if name.startswith("AWS_") and not name.startswith(others)}

@@ -30,12 +30,25 @@ def refuse_aws_in_test() -> contextlib.AbstractContextManager[None]:
 
 
 def refuse_kms_in_collection() -> contextlib.AbstractContextManager[None]:
-    """Refuse the requests to AWS KMS for the duration of a `with` block."""
+    """Refuse the requests to AWS KMS for the duration of a `with` block, in which pytest imports modules."""
     return _refuse(
-        lambda host: not {"kms", "kms-fips"}.isdisjoint(host.split(".")),
+        _is_kms,
         "because pytest is still importing modules. Make the call in a test or fixture that uses keyrum_cluster, or "
         "set keyrum_environment = false",
     )
+
+
+def refuse_kms_beside_fixture() -> contextlib.AbstractContextManager[None]:
+    """Refuse the requests to AWS KMS for the duration of a `with` block, whose test may have forgotten the fixture."""
+    return _refuse(
+        _is_kms,
+        "because other tests of this module use Keyrum. Add keyrum_cluster to this test's arguments, or use "
+        "@pytest.mark.keyrum(environment=False) to call AWS",
+    )
+
+
+def _is_kms(host: str) -> bool:
+    return not {"kms", "kms-fips"}.isdisjoint(host.split("."))
 
 
 def _refuse(is_refused: Callable[[str], bool], reason: str) -> contextlib.AbstractContextManager[None]:

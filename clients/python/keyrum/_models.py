@@ -1,12 +1,14 @@
-"""Load botocore's service models once, although each test gets a new default session of boto3.
+"""Make boto3's default session cheap, although each test gets a new one.
 
-A session's loader caches the parsed models, which take about 70 ms to read. Only the loader is kept, because a session
-would carry its profile, credentials and event handlers into the next test.
+A session's loader caches the parsed models, which take about 70 ms to read, and registering botocore's own event
+handlers takes another 10 ms. So a new session gets an earlier loader and a copy of those handlers. The session itself
+is not kept, because it would carry its profile, credentials and further handlers into the next test.
 """
 
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
 import sys
 from collections.abc import Iterator
@@ -14,6 +16,9 @@ from typing import Any
 
 # The loaders of earlier default sessions, by their search paths.
 _loaders: dict[tuple[str, ...], Any] = {}
+
+# The `list` of botocore's own handlers, and an `emitter` that has only those.
+_handlers: dict[str, Any] = {}
 
 
 @contextlib.contextmanager
@@ -28,9 +33,11 @@ def shared_models() -> Iterator[None]:
 
     @functools.wraps(set_up)
     def set_up_and_share(**arguments: Any) -> None:
-        set_up(**arguments)
         # A session that the application has built keeps its own loader.
-        if "botocore_session" not in arguments:
+        if "botocore_session" in arguments:
+            set_up(**arguments)
+        else:
+            set_up(**arguments, botocore_session=_new_core_session())
             _share_loader(boto3.DEFAULT_SESSION)
 
     # boto3 creates the session at its first use, so that it sees the variables that the test has set until then.
@@ -39,6 +46,18 @@ def shared_models() -> Iterator[None]:
         yield
     finally:
         vars(boto3)["setup_default_session"] = set_up
+
+
+def _new_core_session() -> Any:
+    from botocore.handlers import BUILTIN_HANDLERS
+    from botocore.hooks import HierarchicalEmitter
+    from botocore.session import Session
+
+    # moto and tracing libraries add to the list.
+    if _handlers.get("list") != BUILTIN_HANDLERS:
+        _handlers.update(list=list(BUILTIN_HANDLERS), emitter=HierarchicalEmitter())
+        Session(event_hooks=_handlers["emitter"])
+    return Session(event_hooks=copy.copy(_handlers["emitter"]), include_builtin_handlers=False)
 
 
 def _share_loader(session: Any) -> None:

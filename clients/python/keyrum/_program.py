@@ -17,6 +17,10 @@ class KeyrumError(Exception):
     """Keyrum failed to start, or a Keyrum command failed."""
 
 
+class ExactEnvironment(dict[str, str]):
+    """The environment of a child that must get no further variables."""
+
+
 def warn(message: str | None) -> None:
     """Issue a `RuntimeWarning`, if there is a message, for the line that has called this package."""
     if message:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib.util
+import os
 from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any
@@ -18,19 +19,20 @@ import pytest
 from ._attach import explorer_facts
 from ._credentials import ClusterCredentials
 from ._environment import (
-    DEAD_ENDPOINT,
     DefaultIdentity,
     configured_endpoints,
-    has_endpoint,
     isolated_default_session,
-    keyrum_endpoint,
+    keyrum_endpoints,
+    other_emulators,
 )
 from ._fixture_environment import FixtureEnvironment
 from ._foreign import ForeignIdentity
 from ._guard import refuse_aws_in_test
 from ._moto import ServiceUse, is_moto_active
+from ._profiles import DEAD_ENDPOINT
 from ._program import KeyrumError
-from ._pytest_review import ReviewPlugin
+from ._protocol import ReportedTest
+from ._pytest_protocol import ProtocolPlugin
 from ._pytest_settings import (
     USED,
     dev_flags,
@@ -39,6 +41,7 @@ from ._pytest_settings import (
     item_settings,
     project_flags,
     seed_files,
+    sets_environment,
     uses_cluster,
     xdist_worker,
 )
@@ -74,9 +77,9 @@ def _keep_from_aws(stack: contextlib.ExitStack) -> None:
 class ClusterPlugin:
     """Starts the cluster on first use, resets it, and points AWS clients at it while a test uses it."""
 
-    def __init__(self, config: pytest.Config, review: ReviewPlugin) -> None:
+    def __init__(self, config: pytest.Config, protocol: ProtocolPlugin) -> None:
         self._config = config
-        self._review = review
+        self.protocol = protocol
         # The endpoints that the cluster has had. A test can stop the cluster, and the next start picks another port.
         self._endpoints: list[str] = []
         self._shared: list[SharedFixture] = []
@@ -126,6 +129,7 @@ class ClusterPlugin:
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, object, None]:
         """Redirect clients before the first fixture of a test that uses the cluster."""
         self._item = item
+        self.protocol.prepare(item)
         self.services.has_test_called_sts = False
         self._is_redirecting = self._is_prepared = self._has_environment = False
         self._test_environment = self.start_failure = None
@@ -148,7 +152,7 @@ class ClusterPlugin:
         self._end_roles(self._own_roles())
 
         is_reset_next = "keyrum_cluster" in getattr(nextitem, "fixturenames", ())
-        self._review.end_test(item, shares_faults=self._loaded in self._shared and not is_reset_next)
+        self.protocol.keeps_faults = self._loaded in self._shared and not is_reset_next
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: Any, request: Any) -> Generator[None, object, None]:
@@ -182,9 +186,9 @@ class ClusterPlugin:
             teardown.callback(self._end_roles, roles)
         if fixture and fixture in self._shared:
             self._save(fixture)
-            environment = self._sets_environment
+            environment = sets_environment(self._item)
             request.addfinalizer(lambda: self._begin_teardown(fixture, teardown, environment=environment))
-        elif fixture and self._is_redirecting and self._sets_environment:
+        elif fixture and self._is_redirecting and sets_environment(self._item):
             # The set-up could not reach AWS, so the teardown must not either, even after a test without Keyrum.
             request.addfinalizer(lambda: _keep_from_aws(teardown))
 
@@ -213,17 +217,9 @@ class ClusterPlugin:
     def _foreign_identity(self) -> ForeignIdentity:
         return ForeignIdentity(self._cluster, self._default_identity)
 
-    @property
-    def _sets_environment(self) -> bool:
-        """Whether the running test wants its clients pointed at the cluster. An invalid marker does not opt out."""
-        try:
-            return item_settings(self._item).environment
-        except pytest.fail.Exception:
-            return True
-
     def _precede_fixture(self) -> None:
         """Give the cluster and its variables to a function-scoped fixture that runs before Keyrum's."""
-        if self._is_redirecting and not self._has_environment and self._sets_environment:
+        if self._is_redirecting and not self._has_environment and sets_environment(self._item):
             if not self.start_failure:
                 # Keyrum's fixture tries again and reports the error, unless this fixture skips the test.
                 with contextlib.suppress(Exception, pytest.fail.Exception):
@@ -244,20 +240,18 @@ class ClusterPlugin:
         if self._running:
             if self._running not in self._shared:
                 self._push(self._running)
-                self._review.hand_over(self._item, self._cluster)
         elif not self._is_prepared:
             names = self._item.fixturenames
             if isolated or "keyrum_cluster" in names:
                 requested = [shared for shared in self._shared if shared.definition.argname in names]
                 self._loaded = None
-                self._load(requested[-1] if requested else None)
+                self._load(requested[-1] if requested else None, self.protocol.test)
                 # The test's changes must not reach any other test.
                 self._loaded = None
             else:
-                self._load(self._shared[-1] if self._shared else None)
+                self._load(self._shared[-1] if self._shared else None, self.protocol.test)
             self._is_prepared = self._has_test_changes = True
             vars(self._item)[USED] = self._cluster
-            self._review.hand_over(self._item, self._cluster)
         return self._cluster
 
     def _push(self, fixture: SharedFixture) -> None:
@@ -280,13 +274,13 @@ class ClusterPlugin:
             name = fixture.definition.argname
             fixture.saved = KeyrumError(f"cannot save the cluster's state after the fixture {name}: {error}")
 
-    def _load(self, fixture: SharedFixture | None) -> None:
-        """Return to the snapshot of a shared fixture, or to the initial state."""
+    def _load(self, fixture: SharedFixture | None, test: ReportedTest | None = None) -> None:
+        """Return to the snapshot of a shared fixture, or to the initial state, and begin the test that needs it."""
         cluster = self._cluster
-        if fixture and fixture is self._loaded and cluster.is_running:
-            return
-        if fixture and isinstance(fixture.saved, KeyrumError):
-            raise fixture.saved
+        is_loaded = fixture is not None and fixture is self._loaded and cluster.is_running
+        saved = fixture.saved if fixture and not is_loaded else None
+        if isinstance(saved, KeyrumError):
+            raise saved
         if explorer_facts():
             if xdist_worker(self._config):
                 pytest.fail("pytest-xdist workers cannot share the explorer's cluster: pass -n 0", pytrace=False)
@@ -294,10 +288,8 @@ class ClusterPlugin:
             self._start()
         is_new = not cluster.is_running
         self._start()
-        if fixture and isinstance(fixture.saved, str):
-            cluster.restore(fixture.saved)
-        elif not is_new:
-            cluster.reset()
+
+        cluster._load(saved or ("current" if is_loaded or is_new else "initial"), test)
         self._loaded = fixture
 
     def _start(self) -> None:
@@ -332,7 +324,7 @@ class ClusterPlugin:
 
     def _redirect_test(self) -> None:
         if not self._is_redirecting:
-            if self._sets_environment:
+            if sets_environment(self._item):
                 self._redirect(self._after_test)
             self._is_redirecting = True
 
@@ -341,8 +333,7 @@ class ClusterPlugin:
         if not importlib.util.find_spec("botocore"):
             return
         self._configured |= configured_endpoints()
-        kept = {name for name, service in SERVICES.items() if has_endpoint(service)}
-        outer = {name: keyrum_endpoint(service) for name, service in SERVICES.items()}
+        kept, outer = other_emulators(os.environ), keyrum_endpoints()
 
         def endpoint() -> str:
             self._prepare()
@@ -351,8 +342,9 @@ class ClusterPlugin:
         def is_replaced(service: str, url: str) -> bool:
             self.services.record(service, is_aws=is_aws(url))
             if SERVICES[service].yields:
-                is_keyrum = url in self._endpoints or url == outer[service]
-                return is_keyrum or (is_aws(url) and service not in kept and not is_moto_active())
+                variable = SERVICES[service].endpoint_variable
+                is_keyrum = url in self._endpoints or url == outer.get(variable)
+                return is_keyrum or (is_aws(url) and variable not in kept and not is_moto_active())
             return url in self._endpoints or is_aws(url) or url in self._configured
 
         credentials = ClusterCredentials(self._cluster, self._default_identity)
@@ -361,7 +353,7 @@ class ClusterPlugin:
 
     def _set_environment(self, *, is_early: bool = False) -> None:
         """Set the variables for the running test or shared fixture, until the test ends."""
-        if not self._sets_environment:
+        if not sets_environment(self._item):
             return
 
         if self._running:

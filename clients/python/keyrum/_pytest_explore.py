@@ -38,16 +38,8 @@ UNEXPLORED = "keyrum_unexplored"
 SELECTORS = "keyrum_selectors"
 REQUIRED = "keyrum_required"
 
-# The attribute of that report which marks a test with unclear cases. It holds the lines for the session's summary.
+# The attribute of that report which holds the unclear cases of a test that has passed, for the session's summary.
 UNCLEAR = "keyrum_unclear"
-
-UNCLEAR_HEADING = "read these unclear cases, because each may be a bug in the application:"
-
-UNCLEAR_EXPLANATION = """\
-"unclear" means that a test failed after the application had caught a KMS error.
-  If the assertion has found harm, such as lost data or an incomplete result, fix the application.
-  If it only expects success, put it under `with keyrum_cluster.may_fail():`.
-  State what must always hold with the keyrum_invariant fixture, before the test's first KMS call."""
 
 LABELS = {
     "passed": "passed",
@@ -59,12 +51,12 @@ LABELS = {
 
 UNEXPLORED_REASONS = {
     "no-calls": "no selected fault applies to a KMS call outside set-up",
-    "skipped": "counts its calls or injects its own faults",
+    "skipped": "counts its calls or injects its own faults, or no fault had an effect",
 }
 
 SKIP_REASONS = {
     "no-calls": "nothing to explore: the test makes no KMS calls, apart from set-up and excluded calls",
-    "skipped": "nothing to explore: the test counts its KMS calls or injects its own faults",
+    "skipped": "nothing to explore: the test counts its KMS calls or injects its own faults, or no fault had an effect",
 }
 
 
@@ -76,8 +68,9 @@ class ExplorePlugin:
         self._unexplored: Counter[str] = Counter()
         self._unclear: list[str] = []
         self._selectors: dict[str, bool] = {}
-        # Whether each `--must-fail-over` pattern has matched a call. A session that only collects tests needs no match.
-        arguments = [] if config.getoption("collectonly") else session_explore_args(config)
+        self._runs_tests = not any(config.getoption(name, False) for name in ("collectonly", "setuponly", "setupplan"))
+        # Whether each `--must-fail-over` pattern has matched a call.
+        arguments = session_explore_args(config) if self._runs_tests else []
         self._required = dict.fromkeys(required_selectors(arguments), False)
 
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool:
@@ -99,8 +92,9 @@ class ExplorePlugin:
                 for selector, is_matched in exploration.selectors.items()
             }
             vars(reports[-1])[REQUIRED] = dict(exploration.required)
-            if exploration.unclear:
-                vars(reports[-1])[UNCLEAR] = _unclear_lines(item, exploration)
+            if exploration.unclear and exploration.status == "passed":
+                warning = f"{item.nodeid} has unclear cases, and passes only because of --strict=false"
+                vars(reports[-1])[UNCLEAR] = [f"keyrum explore: warning: {warning}", *exploration.unclear]
         elif not reason:
             reason = "was not run"
         vars(reports[-1])[UNEXPLORED] = reason
@@ -121,23 +115,31 @@ class ExplorePlugin:
         for selector, is_matched in getattr(report, REQUIRED, {}).items():
             self._required[selector] = is_matched or self._required.get(selector, False)
 
+    @property
+    def _has_explored_nothing(self) -> bool:
+        return self._runs_tests and not any(self._verdicts[status] for status in ("passed", "failed", "inconclusive"))
+
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Fail the session if a required failover was never tested. An xdist worker sees only some of the tests."""
-        is_untested = not all(self._required.values()) and not xdist_worker(session.config)
-        if is_untested and session.exitstatus == pytest.ExitCode.OK:
+        """Fail the session if it has explored nothing, or never tested a required failover."""
+        # An xdist worker sees only some of the tests.
+        if xdist_worker(session.config) or session.exitstatus != pytest.ExitCode.OK:
+            return
+        if self._has_explored_nothing or not all(self._required.values()):
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
     def pytest_terminal_summary(self, terminalreporter: TerminalReporter) -> None:
         """Print how many tests were explored, why the others were not, and the selectors that no test matched."""
         counts = [f"{self._verdicts[status]} {label}" for status, label in LABELS.items() if self._verdicts[status]]
-        nothing = "no test was explored. Only passing tests that use keyrum_cluster are explored"
-        terminalreporter.write_line(f"keyrum explore: {', '.join(counts) or nothing}")
+        if counts:
+            terminalreporter.write_line(f"keyrum explore: {', '.join(counts)}")
         for reason, tests in sorted(self._unexplored.items()):
             terminalreporter.write_line(f"keyrum explore: {tests} not explored: {reason}")
 
         if self._unclear:
-            terminalreporter.write_line("\n".join([f"keyrum explore: {UNCLEAR_HEADING}", *self._unclear]), yellow=True)
-            terminalreporter.write_line(f"keyrum explore: {UNCLEAR_EXPLANATION}")
+            terminalreporter.write_line("\n".join(self._unclear), yellow=True)
+        if self._has_explored_nothing:
+            error = "no test was explored; select a passing test that uses keyrum_cluster and calls KMS in its body"
+            terminalreporter.write_line(f"keyrum explore: inconclusive: {error}", red=True)
 
         untested = {selector for selector, is_matched in self._required.items() if not is_matched}
         for selector in sorted(untested):
@@ -146,14 +148,6 @@ class ExplorePlugin:
         for selector in sorted({name for name, is_matched in self._selectors.items() if not is_matched} - untested):
             warning = f"warning: {selector} matches nothing in the explored tests; correct it or remove it"
             terminalreporter.write_line(f"keyrum explore: {warning}", yellow=True)
-
-
-def _unclear_lines(item: pytest.Item, exploration: Exploration) -> list[str]:
-    """Return a test's unclear cases for the summary. A failed test has their details in its own report."""
-    if exploration.status != "passed":
-        return [f"  {item.nodeid}", *(f"    {line}" for line in exploration.unclear)]
-    warning = f"{item.nodeid} has unclear cases, and passes only because of --strict=false"
-    return [f"keyrum explore: warning: {warning}", *exploration.unclear_details]
 
 
 def _obstacle(item: pytest.Item, reports: list[pytest.TestReport]) -> str | None:

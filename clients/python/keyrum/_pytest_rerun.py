@@ -6,7 +6,6 @@ import contextlib
 import os
 import sys
 from collections.abc import Callable, Generator
-from types import FrameType
 from typing import TYPE_CHECKING
 from unittest import mock
 
@@ -14,6 +13,7 @@ import pytest
 
 from ._attach import setup_calls
 from ._control import ControlApi
+from ._errors import frames_of
 
 if TYPE_CHECKING:
     from _pytest.terminal import TerminalReporter
@@ -38,8 +38,9 @@ RERUN_OPTIONS = {
 # The plugins that record results in pytest's cache. The `cache` fixture works without them.
 CACHE_PLUGINS = ("lfplugin", "nfplugin", "stepwiseplugin")
 
-# The methods through which unittest runs `setUp`, `tearDown`, the clean-ups and their asynchronous forms.
-UNITTEST_FIXTURES = ("_callSetUp", "_callTearDown", "_callCleanup")
+# The methods through which unittest runs `setUp`, `tearDown`, the clean-ups and their asynchronous forms, each with the
+# stage of a pytest test that it corresponds to.
+UNITTEST_FIXTURES = {"_callSetUp": "setup", "_callTearDown": "teardown", "_callCleanup": "teardown"}
 
 
 def rerun_command(item: pytest.Item) -> list[str]:
@@ -75,9 +76,10 @@ def configure_rerun(config: pytest.Config) -> None:
     config.pluginmanager.register(ShowCapturedOutput(), "keyrum-captured-output")
 
 
-def is_in_unittest_fixture(frames: list[FrameType]) -> bool:
-    """Return whether a stack passes through unittest's `setUp`, its `tearDown` or a clean-up."""
-    return any(frame.f_code.co_name in UNITTEST_FIXTURES for frame in frames)
+def stage_of(when: str, error: BaseException | None) -> str:
+    """Return whether an error belongs to `setup`, `call` or `teardown`. pytest runs unittest's fixtures in `call`."""
+    functions = [] if error is None else [frame.f_code.co_name for frame in frames_of(error)]
+    return next((UNITTEST_FIXTURES[name] for name in functions if name in UNITTEST_FIXTURES), when)
 
 
 class ShowCapturedOutput:

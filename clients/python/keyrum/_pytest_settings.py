@@ -16,7 +16,7 @@ from . import _flags
 from ._environment import is_switched_on
 from ._program import KeyrumError, find_program
 from ._project import Project, read_project
-from ._review import STRICT_VARIABLE
+from ._protocol import STRICT_VARIABLE
 
 FIXTURES = {"keyrum_cluster", "keyrum_module_cluster", "keyrum_session_cluster"}
 
@@ -176,6 +176,14 @@ class ItemSettings:
     strict: bool
     explore: bool
     explore_args: Sequence[str]
+
+
+def sets_environment(item: pytest.Item) -> bool:
+    """Return whether a test wants its clients kept from AWS. An invalid marker does not opt out."""
+    try:
+        return item_settings(item).environment
+    except pytest.fail.Exception:
+        return True
 
 
 def item_settings(item: pytest.Item) -> ItemSettings:

@@ -18,15 +18,9 @@ from typing import Any, Callable
 
 from ._children import change_children, with_variables
 from ._credentials import ClusterCredentials, ConfiguredUrl
-from ._environment import (
-    DEAD_ENDPOINT,
-    IGNORE_ENDPOINTS,
-    ROOT_KEYS,
-    DefaultIdentity,
-    child_proxy_variables,
-    has_global_endpoint,
-)
+from ._environment import DefaultIdentity, child_proxy_variables, other_emulators
 from ._patches import patched, wrapped_methods
+from ._profiles import DEAD_ENDPOINT, ROOT_KEYS
 from ._program import KeyrumError
 from ._role_url import plain_url
 from ._roles import child_variables
@@ -81,7 +75,7 @@ def redirect_clients(
             _name_replaced_host(client.meta, request, replaced_kms_url())
             request["url"], request["context"][REDIRECTED] = f"{target}{credentials.role_path(client)}/", True
             targets.add(f"{target}/")
-            request["context"].setdefault("signing", {})["request_credentials"] = credentials.for_client(client, target)
+            credentials.apply(client, request["context"], target)
         return request
 
     def convert_request(client: Any, *arguments: Any, **keywords: Any) -> Any:
@@ -148,9 +142,9 @@ def keep_children_from_aws() -> contextlib.AbstractContextManager[None]:
         if is_fork:
             return {}
         names = [name for name in ENDPOINT_VARIABLES if is_aws(environment.get(name, ""))]
-        if not environment.get(GLOBAL_ENDPOINT_VARIABLE) and not has_global_endpoint(environment):
+        if not (environment.get(GLOBAL_ENDPOINT_VARIABLE) or GLOBAL_ENDPOINT_VARIABLE in other_emulators(environment)):
             names.append(GLOBAL_ENDPOINT_VARIABLE)
-        return {**dict.fromkeys(names, NO_CLUSTER_ENDPOINT), IGNORE_ENDPOINTS: "false"}
+        return {**dict.fromkeys(names, NO_CLUSTER_ENDPOINT), "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false"}
 
     return change_children(changes)
 

@@ -20,7 +20,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ._environment import ROOT_KEYS, Override, profile_settings, session_variables
+from ._environment import Override, profile_region, session_variables
+from ._profiles import ROOT_KEYS
 from ._program import KeyrumError
 from ._role_url import (
     issued_path,
@@ -170,8 +171,7 @@ class Roles:
             if self.is_suspended:
                 self._override = Override(self.variables(os.environ))
             elif self.serves(kms_endpoint(os.environ)) and (variables := self.variables(os.environ)):
-                if region := profile_settings().get("region"):
-                    variables |= {name: os.environ.get(name) or region for name in ("AWS_REGION", "AWS_DEFAULT_REGION")}
+                variables |= profile_region(os.environ)
                 # Some SDKs prefer these variables to the session's.
                 self._override = Override({**variables, "AWS_PROFILE": None, "AWS_SECURITY_TOKEN": None})
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import atexit
+import contextlib
 import http.client
+import itertools
 import json
 import os
 import subprocess
@@ -15,18 +17,18 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, cast
 
-from . import _flags
-from ._attach import accept_failure, explorer_facts, require_enforcement, require_seeds, setup_calls
+from . import _errors, _flags
+from ._attach import explorer_facts, require_enforcement, require_seeds, setup_calls
 from ._control import ControlApi, ControlError
-from ._diagnostics import Report, diagnose
 from ._environment import endpoint_variables, is_switched_on, session_variables
-from ._faults import InjectedFaults
+from ._faults import fault_scope
 from ._moto import explain_missing_role
 from ._process import POLL_INTERVAL, DevProcess
+from ._profiles import profiles
 from ._program import KeyrumError, find_program, forward_warnings, warn
 from ._project import Project, read_project
+from ._protocol import STRICT_VARIABLE, Report, ReportedTest
 from ._proxy import bypass_proxy
-from ._review import STRICT_VARIABLE, ask_for_notices, print_notices, strict_failure
 from ._roles import Roles, Selection
 from ._scope import FaultScope, Scope
 from ._types import ActiveFault, Call, Credentials, Facts, Node, Nodes, Snapshot, Step
@@ -37,6 +39,9 @@ if TYPE_CHECKING:
 __all__ = ["Cluster", "Facts", "Node", "Nodes"]
 
 T = TypeVar("T")
+
+# The explorer takes a name that begins again for a retry.
+_test_numbers = itertools.count(1)
 
 
 class Cluster:
@@ -102,10 +107,9 @@ class Cluster:
         self._generation = 0
         # The generation in which each access key of `create_session` was issued.
         self._issued: dict[str, int] = {}
-        self._faults = InjectedFaults()
         self._is_strict = is_switched_on(STRICT_VARIABLE, default=True) if strict is None else strict
-        # The notices that are still to be reported, and whether a test runner does that instead of `stop`.
-        self._notices: list[str] = []
+        # The test that uses the cluster. Unless a test runner provides one, it lasts from `start` to `stop`.
+        self._test: ReportedTest | None = None
         self._has_runner = False
 
     def __enter__(self) -> Cluster:
@@ -117,10 +121,13 @@ class Cluster:
     ) -> None:
         """Stop the cluster. If the block raised an exception, print the report of a failed test."""
         try:
-            if isinstance(error, Exception) and not self._is_attached:
-                print(self._report(error), end="", file=sys.stderr)
+            if isinstance(error, Exception) and self._test and not self._has_runner:
+                # The function with the `with` block counts as the test.
+                code = trace.tb_frame.f_code if trace else None
+                report = self._report([_errors.describe(each, code) for each in _errors.split(error, code)])
+                print("" if self._is_attached else report, end="", file=sys.stderr)
         finally:
-            self._review_and_stop(is_strict=self._is_strict and error is None)
+            self._end_and_stop(raises=error is None)
 
     def start(self) -> Cluster:
         """Start the cluster and wait until it accepts requests."""
@@ -140,15 +147,16 @@ class Cluster:
             if self._facts is None:
                 self._process = DevProcess(find_program(self._program), [*self._project_flags, *self._flags])
                 self._facts = self._process.wait_until_ready(self._start_limit)
+            # A cluster that attaches to the explorer's may have no binary.
+            with contextlib.suppress(KeyrumError):
+                profiles.program = str(Path(find_program(self._program)).absolute())
             bypass_proxy(self.endpoint)
             self._expire_sessions()
             self._roles.session()
+            self._begin_test()
         except BaseException:
             self._stop()
             raise
-
-        if not self._has_runner:
-            atexit.register(self._review_at_exit, os.getpid())
         return self
 
     def stop(self) -> None:
@@ -156,32 +164,48 @@ class Cluster:
 
         Prints the notices, such as a fault that affected nothing, to standard error. See also `strict`.
         """
-        self._review_and_stop(is_strict=self._is_strict)
+        self._end_and_stop(raises=True)
 
-    def _review_and_stop(self, *, is_strict: bool) -> None:
+    def _begin_test(self) -> None:
+        # Under the explorer, all clusters are one, and a test runner already reports to it.
+        if not self._has_runner and not ReportedTest.explored:
+            self._test = ReportedTest(f"keyrum.Cluster {next(_test_numbers)}", self._is_strict)
+            atexit.register(self._end_at_exit, os.getpid())
+        if self._test and not self._test.is_over:
+            # A runner's test is still open if it has killed the previous process.
+            self._test.end()
+            self._test.begin(self._control)
+
+    def _end_and_stop(self, *, raises: bool) -> None:
         try:
-            self._review()
-            notices = [] if self._has_runner else self._take_notices()
-            print_notices(notices)
+            test = self._end_test()
         finally:
             self._stop()
-        if notices and is_strict:
-            raise AssertionError(strict_failure(notices, "Cluster(strict=False)"))
+        if test and raises and not test.has_passed:
+            raise AssertionError(test.text.rstrip())
 
-    def _review_at_exit(self, owner: int) -> None:
+    def _end_at_exit(self, owner: int) -> None:
         # A forked child inherits the handler, but not the cluster.
         if os.getpid() == owner:
-            self._review()
-            print_notices(self._take_notices())
+            self._end_test()
+
+    def _end_test(self) -> ReportedTest | None:
+        """End the test, whose outcome is still unknown. Print its notices and return it, unless it is a runner's."""
+        test = self._test
+        if test:
+            test.end()
+        if test and not self._has_runner:
+            self._test = None
+            test.print_result()
+            return test
+        return None
 
     def _stop(self) -> None:
-        atexit.unregister(self._review_at_exit)
-        warnings = self._faults.take_warnings()
+        atexit.unregister(self._end_at_exit)
         self._roles.expire(None)
         process, self._process, self._facts = self._process, None, None
         if process is not None:
             process.stop()
-        warn(warnings)
 
     @property
     def is_running(self) -> bool:
@@ -210,7 +234,8 @@ class Cluster:
         """Environment variables that point a child process's AWS clients and `keyrum` commands at this cluster."""
         node = self.facts["regions"][self.regions[0]]["nodes"][0]
         # A test may also apply the variables to its own process, where they would take calls away from moto's mock.
-        endpoints = endpoint_variables(self.endpoint, forwards=self._forwards, for_child="moto" not in sys.modules)
+        for_child = "moto" not in sys.modules
+        endpoints = endpoint_variables(self.endpoint, self.regions[0], forwards=self._forwards, for_child=for_child)
         return {
             **endpoints,
             "AWS_REGION": self.regions[0],
@@ -354,7 +379,7 @@ class Cluster:
         `flip` and `tear`, which are permanent.
         """
         result = json.loads(self._control_command("fault", words, "--json"))
-        return self._faults.scope_of_any(self._control, result if isinstance(result, dict) else {})
+        return fault_scope(self._control, result if isinstance(result, dict) else {})
 
     def cut(self, party: str, other: str | None = None) -> FaultScope:
         """Partition a node from all other nodes, a Region from all other Regions, or `party` from `other`."""
@@ -383,15 +408,12 @@ class Cluster:
         share: affect only this fraction of matching requests, such as 0.1.
         key, caller, region: affect only requests for this key, from this caller, or in this Region.
         after_change: execute each request before injecting the fault, so that a write takes effect.
-
-        Issues a `RuntimeWarning` at the end of the scope if the filters have matched no request.
         """
         filters = {"times": times, "share": share, "key": key, "caller": caller, "region": region}
         flags = [f"--{name}={value}" for name, value in filters.items() if value is not None]
         flags += ["--after-change"] if after_change else []
         listed = [operations] if isinstance(operations, str) else operations
-        has_filter = any([names, listed, key, caller, region])
-        return self._inject_by_command("answer", how, *names, *listed, *flags, must_match=has_filter)
+        return self._inject_by_command("answer", how, *names, *listed, *flags)
 
     def outage(
         self,
@@ -506,17 +528,14 @@ class Cluster:
 
     def heal(self) -> None:
         """Clear all injected faults, restart killed nodes and resume paused nodes."""
-        warnings = self._faults.take_warnings()
         self._control.request("DELETE", "faults")
-        warn(warnings)
 
     def reset(self) -> None:
         """Restore the cluster's initial state: delete all keys, clear all faults and start all nodes."""
-        warnings = self._faults.take_warnings()
         deadline = time.monotonic() + self._start_limit
         while True:
             try:
-                self._replace_state("reset")
+                self._control.request("POST", "reset")
                 break
             except ControlError as error:
                 # Retry while another reset is in progress.
@@ -524,7 +543,6 @@ class Cluster:
                     raise KeyrumError(f"failed to reset the cluster: {error}") from None
             time.sleep(POLL_INTERVAL)
         self._expire_sessions()
-        warn(warnings)
 
     def snapshot(self) -> Snapshot:
         """Save the state of all Regions, and return a handle that is valid until `discard` or `stop`."""
@@ -532,10 +550,8 @@ class Cluster:
 
     def restore(self, snapshot: Snapshot) -> None:
         """Return to a saved state, and clear all faults and recorded calls. A snapshot can be restored repeatedly."""
-        warnings = self._faults.take_warnings()
-        self._replace_state(f"snapshots/{urllib.parse.quote(snapshot, safe='')}/restore")
+        self._control.request("POST", f"snapshots/{urllib.parse.quote(snapshot, safe='')}/restore")
         self._expire_sessions()
-        warn(warnings)
 
     def discard(self, snapshot: Snapshot) -> None:
         """Delete a snapshot."""
@@ -553,7 +569,15 @@ class Cluster:
 
         The exception still fails the test. Under a lasting fault, `keyrum lab explore` counts that failure as safe.
         """
-        return Scope(accept_failure)
+
+        def accept(error: BaseException | None) -> None:
+            if error is not None:
+                vars(error)[_errors.DECLARED] = {"kind": "may_fail"}
+                # The explorer learns of it at once, because the test may catch it and pass.
+                if self._is_attached and (test := self._test or ReportedTest.explored) and test.is_open:
+                    test.report(_errors.describe(error, None))
+
+        return Scope(accept)
 
     def wait_for(self, condition: Callable[[], T], within: float = 10) -> T:
         """Poll `condition` until it returns a true value, and return that value. Time out after `within` seconds.
@@ -594,31 +618,29 @@ class Cluster:
     def _control(self) -> ControlApi:
         return ControlApi(self.endpoint, self._start_limit, self._certificate)
 
-    def _replace_state(self, route: str) -> None:
-        """Reset or restore, and keep the notices that a later review could not find."""
-        response = self._control.request("POST", route)
-        if not self._is_attached:
-            self._notices += response.get("notices", [])
+    def _load(self, start: str, test: ReportedTest | None) -> None:
+        """Give the cluster the state `initial`, `current` or that of a snapshot, and begin a runner's test in it."""
+        if test and self._test and self._test is not test:
+            # The earlier test is still open if its last request has failed.
+            self._test.end("skipped")
+        self._test = test or self._test
 
-    def _review(self, *, ended_only: bool = False) -> None:
-        """Fetch the notices. The explorer would take them for the application's output, so its cluster has none."""
-        if self._process and self._process.is_running:
-            self._notices += ask_for_notices(self._control, ended_only=ended_only)
+        if test and not test.is_open:
+            test.begin(self._control, start)
+            if start != "current":
+                self._expire_sessions()
+        elif start == "initial":
+            self.reset()
+        elif start != "current":
+            self.restore(Snapshot(start))
 
-    def _take_notices(self) -> list[str]:
-        notices, self._notices = self._notices, []
-        return notices
-
-    def _report(self, error: BaseException | None) -> Report:
+    def _report(self, errors: list[dict[str, Any]]) -> Report:
         """Return the cluster's report on a failure, followed by what only this process knows."""
-        try:
-            report = diagnose(self._control, error)
-        except KeyrumError as failure:
-            report = Report([("calls", [f"The calls and faults are not available: {failure}"])])
-
+        # Only the explorer needs more than the error that the report is about.
+        report = (self._test or ReportedTest("")).report_failure(errors if self._is_attached else errors[:1])
         output, project = self.output(), self._facts.get("project") if self._facts else None
-        report.add("project", [project] if project and project not in output else [])
-        report.add("dev", output.splitlines())
+        own = {"project": [project] if project and project not in output else [], "dev": output.splitlines()}
+        report.sections += [(title, lines) for title, lines in own.items() if lines]
         return report
 
     def _expire_sessions(self) -> None:
@@ -632,11 +654,10 @@ class Cluster:
     def _inject(self, **fault: str | bool | None) -> FaultScope:
         """Inject a fault through the control API. Members that are None are omitted."""
         body = {name: value for name, value in fault.items() if value is not None}
-        return self._faults.scope(self._control, self._control.request("POST", "faults", body))
+        return fault_scope(self._control, self._control.request("POST", "faults", body))
 
-    def _inject_by_command(self, kind: str, *arguments: str, must_match: bool = False) -> FaultScope:
-        result = json.loads(self._control_command("fault", kind, "--json", *arguments))
-        return self._faults.scope(self._control, result, kind, must_match=must_match)
+    def _inject_by_command(self, kind: str, *arguments: str) -> FaultScope:
+        return fault_scope(self._control, json.loads(self._control_command("fault", kind, "--json", *arguments)))
 
 
 def _milliseconds(duration: timedelta) -> int:

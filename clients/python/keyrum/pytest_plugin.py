@@ -14,16 +14,17 @@ import pytest
 from . import _moto
 from ._attach import explorer_facts
 from ._guard import refuse_kms_in_collection
-from ._program import KeyrumError, warn
+from ._program import KeyrumError
 from ._pytest_cluster import ClusterPlugin
-from ._pytest_failures import ReportFailures, invariant_decorator
+from ._pytest_guard import GuardModules
+from ._pytest_invariants import invariant_decorator
+from ._pytest_protocol import ProtocolPlugin
 from ._pytest_region import SupplyRegion
 from ._pytest_rerun import ExcludeFixtureCalls, configure_rerun
-from ._pytest_review import ReviewPlugin
 from ._pytest_settings import MARKER_HELP, USED, add_options
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterator
+    from collections.abc import Callable, Generator
 
     from .cluster import Cluster
 
@@ -75,16 +76,18 @@ def pytest_cmdline_main(config: pytest.Config) -> Generator[None, object, None]:
 def pytest_configure(config: pytest.Config) -> None:
     """Register the marker, and the hooks for running the explorer or for running under it."""
     config.addinivalue_line("markers", MARKER_HELP)
-    review = ReviewPlugin()
-    config.pluginmanager.register(review, "keyrum-review")
-    config.pluginmanager.register(ClusterPlugin(config, review), PLUGIN)
     try:
         explorer = explorer_facts()
     except KeyrumError as error:
         raise pytest.UsageError(str(error)) from error
+
+    protocol = ProtocolPlugin(explorer)
+    config.pluginmanager.register(protocol, "keyrum-protocol")
+    config.pluginmanager.register(ClusterPlugin(config, protocol), PLUGIN)
+    config.pluginmanager.register(GuardModules(), "keyrum-guard")
     if explorer:
         config.pluginmanager.register(ExcludeFixtureCalls(explorer["endpoint"]), "keyrum-fixture-calls")
-        config.pluginmanager.register(ReportFailures(), "keyrum-failures")
+        config.pluginmanager.register(protocol.comparisons, "keyrum-comparisons")
     elif config.getoption("keyrum_explore"):
         if not hasattr(pytest, "version_tuple"):
             raise pytest.UsageError(f"--keyrum-explore requires pytest 7 or newer, but this is {pytest.__version__}")
@@ -99,15 +102,12 @@ def _plugin(config: pytest.Config) -> ClusterPlugin:
 
 
 @pytest.fixture
-def keyrum_cluster(pytestconfig: pytest.Config) -> Iterator[Cluster]:
+def keyrum_cluster(pytestconfig: pytest.Config) -> Cluster:
     """Return the Keyrum cluster, reset to the state that the test's wider fixtures created, or to its initial state.
 
     AWS clients use the cluster or fail, unless `keyrum_environment` is false. Each xdist worker has its own.
     """
-    cluster = _plugin(pytestconfig).use(isolated=True)
-    # The faults last until the next reset, but their warnings belong to this test.
-    yield cluster
-    warn(cluster._faults.take_warnings())
+    return _plugin(pytestconfig).use(isolated=True)
 
 
 @pytest.fixture(scope="module")
@@ -129,12 +129,12 @@ def keyrum_invariant(request: pytest.FixtureRequest) -> Callable[[Callable[[], o
     The function runs after the test, whatever its outcome. It fails by raising, or by returning a false value other
     than None. Under the explorer, KMS is healthy again by then, and a failure is a finding.
     """
-    return invariant_decorator(request.node)
+    return invariant_decorator(request.node, _plugin(request.config).protocol.test)
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
-    """Add the cluster's report to that of a failed test."""
+    """Add the causes that only this process knows to the report of a failed test."""
     outcome = yield
     report = outcome.get_result()
     cluster = vars(item).get(USED)
@@ -142,11 +142,5 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     # A fixture that precedes Keyrum's can fail at the dead endpoint before the cause is raised.
     if report.failed and (failure := _plugin(item.config).start_failure) and failure is not error:
         report.sections.append(("keyrum failed to start", str(failure)))
-    if report.failed and cluster:
-        if hint := _moto.explain_failure(error, _plugin(item.config).services, cluster):
-            report.sections.append(("keyrum and moto", hint))
-        own = cluster._report(error)
-        sections = [(f"keyrum {title}", "\n".join(lines)) for title, lines in own.sections]
-        # The cause precedes the captured output, which can be long.
-        first = 1 if own.is_explained else 0
-        report.sections = [*sections[:first], *report.sections, *sections[first:]]
+    if report.failed and cluster and (hint := _moto.explain_failure(error, _plugin(item.config).services, cluster)):
+        report.sections.append(("keyrum and moto", hint))

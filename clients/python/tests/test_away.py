@@ -35,10 +35,10 @@ from botocore.config import Config
 from conftest import Left, in_child
 
 s3, tagging = boto3.client("s3", "us-east-1"), boto3.client("resourcegroupstaggingapi", "us-east-1")
-copied = dict(os.environ)
+kms, copied = boto3.client("kms", "us-east-1"), dict(os.environ)
 
 with pytest.raises(keyrum.KeyrumError, match="still importing"):
-    boto3.client("kms", "us-east-1").list_keys()
+    kms.list_keys()
 
 @pytest.fixture(scope="module")
 def wider():
@@ -86,10 +86,45 @@ def test_without_the_fixture():
     assert os.environ["AWS_SECRET_ACCESS_KEY"] == "real"
     with pytest.raises(Left):
         s3.list_buckets()
+    with pytest.raises(keyrum.KeyrumError, match="Add keyrum_cluster"):
+        kms.list_keys()
 
 @pytest.mark.keyrum(environment=False)
-def test_way_out(keyrum_cluster):
-    test_without_the_fixture()
+@pytest.mark.parametrize("fixture", ["keyrum_cluster", "tmp_path"])
+def test_way_out(request, fixture):
+    request.getfixturevalue(fixture)
+    assert os.environ["AWS_SECRET_ACCESS_KEY"] == "real"
+    for call in (s3.list_buckets, kms.list_keys):
+        with pytest.raises(Left):
+            call()
+"""
+
+FORGETFUL = """
+import boto3, botocore.stub, keyrum, moto, pytest
+
+class TestRight:
+    def test_it(self, keyrum_cluster): pass
+
+class TestForgetful:
+    def test_refused(self):
+        with pytest.raises(keyrum.KeyrumError, match="Add keyrum_cluster"):
+            boto3.client("kms", "us-east-1").list_keys()
+
+    def test_mocked(self):
+        with moto.mock_aws():
+            boto3.client("kms", "us-east-1").create_key()
+        with botocore.stub.Stubber(kms := boto3.client("kms", "us-east-1")) as stub:
+            stub.add_response("list_keys", {})
+            kms.list_keys()
+"""
+
+UNRELATED = """
+import boto3, pytest
+from conftest import Left
+
+def test_it():
+    with pytest.raises(Left):
+        boto3.client("kms", "us-east-1").list_keys()
 """
 
 IMPORTED = """
@@ -189,7 +224,15 @@ def test_a_request_reaches_the_cluster_or_fails(pytester: pytest.Pytester, monke
     """Catches a request or a secret that leaves by an import, a client or a child, and a lasting guard."""
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "AKIAREAL")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "real")
-    pytester.runpytest_subprocess(pytester.makepyfile(GUARDED)).assert_outcomes(passed=7)
+    pytester.runpytest_subprocess(pytester.makepyfile(GUARDED)).assert_outcomes(passed=8)
+
+
+def test_a_forgetful_test_is_guarded_on_its_own(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches a guard that depends on the selected tests, that breaks a mock, or that reaches another module."""
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "AKIAREAL")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "real")
+    pytester.makepyfile(test_forgetful=FORGETFUL, test_unrelated=UNRELATED)
+    pytester.runpytest_subprocess("test_forgetful.py::TestForgetful", "test_unrelated.py").assert_outcomes(passed=3)
 
 
 @pytest.mark.gate

@@ -7,7 +7,7 @@ import re
 import pytest
 from botocore.exceptions import ClientError
 
-from keyrum._diagnostics import REQUEST_IDS_MAX, request_ids
+from keyrum._errors import REQUEST_IDS_MAX, links
 
 # Call 3, DisableKey, makes call 4, Encrypt, fail. Call 5 succeeds, so that only its ID can single out call 4.
 TESTS = """
@@ -101,10 +101,10 @@ def test_a_passing_test_makes_no_further_request(pytester: pytest.Pytester) -> N
 
     def requests(selection: str) -> list[str]:
         output = str(pytester.runpytest_subprocess(path, "-s", "--tb=no", "-k", selection).stdout)
-        return re.findall(r"<\w+ /_keyrum/(\w+)>", output)
+        return re.findall(r"<\w+ /_keyrum/(?:test/)?(\w+)>", output)
 
-    assert requests("test_passes") == ["review", "reset", "review"]
-    assert requests("test_direct") == ["diagnosis", "review"]
+    assert requests("test_passes") == ["begin", "end"] * 2
+    assert requests("test_direct") == ["begin", "error", "end"]
 
 
 @pytest.mark.gate
@@ -118,8 +118,8 @@ def test_request_ids_are_ordered_and_bounded() -> None:
 
     inner = error("inner")
     outer = inner.__cause__ = error("outer", error(None, inner))
-    assert request_ids(outer) == ["outer", "inner"]
+    assert links(outer, None)["request_ids"] == ["outer", "inner"]
 
     foreign = RuntimeError()
     vars(foreign).update(response="text", exceptions=(None, *(error(str(number)) for number in range(100))))
-    assert request_ids(foreign) == [str(number) for number in range(REQUEST_IDS_MAX)]
+    assert links(foreign, None)["request_ids"] == [str(number) for number in range(REQUEST_IDS_MAX)]

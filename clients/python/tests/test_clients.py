@@ -124,6 +124,7 @@ own._credentials = botocore.credentials.DeferredRefreshableCredentials(refresh, 
 OWN_REFRESH = own.create_client("kms", "us-east-1")
 CLIENTS = [
     {"app": new("kms", "app"), "chained": new("sts", "chained"), "mfa": new("kms", "mfa"), "keys": new("kms", "keys")}
+    | {"default": new("kms", None, region_name="us-east-1")}
     for new in (blocking, Sync)
 ]
 each_library = pytest.mark.parametrize("clients", CLIENTS)
@@ -156,6 +157,17 @@ def test_a_profile_that_the_test_selects(keyrum_cluster, monkeypatch, new):
     create_roles(keyrum_cluster)
     monkeypatch.setenv("AWS_PROFILE", "app")
     assert ":assumed-role/app/" in new("sts", None).get_caller_identity()["Arn"]
+
+@each_library
+@pytest.mark.parametrize("name", ["app", "default"])
+def test_a_rejected_session_is_replaced(keyrum_cluster, monkeypatch, clients, name):
+    create_roles(keyrum_cluster)
+    monkeypatch.setenv("AWS_PROFILE", "app")
+    clients[name].list_keys()
+    keyrum_cluster.answer("ExpiredTokenException", "ListKeys", times=1)
+    clients[name].list_keys()
+    first, rejected, retried = (call["access_key"] for call in keyrum_cluster.calls())
+    assert first == rejected != retried
 
 @each_library
 def test_static_keys_and_a_missing_region(keyrum_cluster, clients):
@@ -296,13 +308,13 @@ def test_existing_clients_use_the_cluster_only_in_its_tests(
 def test_blocking_and_async_clients_keep_their_roles(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Catches an aiobotocore client that calls its own endpoint, and a role that becomes root or a stale session."""
+    """Catches an aiobotocore client that calls its own endpoint, and a role that becomes root or is not renewed."""
     monkeypatch.setenv("AWS_CONFIG_FILE", str(pytester.makefile(".ini", aws=ROLE_CONFIG)))
     # A request that escapes the fixture fails here, instead of reaching AWS.
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
     monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
     pytester.makepyfile(ROLES)
-    pytester.runpytest_subprocess().assert_outcomes(passed=8)
+    pytester.runpytest_subprocess().assert_outcomes(passed=12)
     pytester.runpytest_subprocess(pytester.makepyfile(late=LATE_IMPORT)).assert_outcomes(passed=1)
 
 

@@ -12,7 +12,7 @@ import pytest
 from processes import is_running, wait_until
 
 import keyrum
-from keyrum._proxy import no_proxy_variables
+from keyrum._profiles import profiles
 
 # Nothing listens on these ports. The first one takes the place of AWS.
 ELSEWHERE, PROXY = "http://127.0.0.1:2", "http://127.0.0.1:3"
@@ -66,7 +66,7 @@ def test_first(wider, requesting, child_url, key, keyrum_cluster):
 
 def test_configured(configured, child_url, keyrum_cluster):
     assert child_url == os.environ["AWS_ENDPOINT_URL_STS"] == keyrum_cluster.endpoint
-    assert (os.environ["AWS_DEFAULT_REGION"], os.environ.get("AWS_REGION")) == ("eu-west-1", None)
+    assert (os.environ["AWS_DEFAULT_REGION"], os.environ["AWS_REGION"]) == ("eu-west-1", "eu-west-1")
     assert os.environ["AWS_ACCESS_KEY_ID"] == "mine"
 
 def test_cleared(keyrum_cluster, monkeypatch):
@@ -331,7 +331,7 @@ def test_a_plain_cluster_bypasses_the_proxy(monkeypatch: pytest.MonkeyPatch) -> 
 )
 def test_no_proxy_is_extended(environment: dict[str, str], expected: list[str]) -> None:
     """Catches a spelling that is overlooked, and an exemption of the user's that is lost."""
-    assert list(no_proxy_variables("http://127.0.0.1:4599", environment).values()) == expected
+    assert list(profiles.ask(environment, "http://127.0.0.1:4599")["proxy"].values()) == expected
 
 
 def test_a_library_that_the_test_imports_uses_its_profile(

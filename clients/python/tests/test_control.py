@@ -80,8 +80,8 @@ def test_fault_takes_the_words_of_the_command_line(keyrum_cluster: keyrum.Cluste
 
 
 @pytest.mark.keyrum(strict=False)
-def test_a_block_leaves_a_later_fault_with_its_number(keyrum_cluster: keyrum.Cluster) -> None:
-    """Catches a block that clears an unrelated fault, because the cluster reuses the number of an ended `answer`."""
+def test_a_block_leaves_a_later_fault(keyrum_cluster: keyrum.Cluster) -> None:
+    """Catches a block that clears an unrelated fault, which was injected after its own had ended."""
     with keyrum_cluster.answer("ThrottlingException"):
         keyrum_cluster.heal()
         with keyrum_cluster.answer("KMSInternalException"):
@@ -95,14 +95,12 @@ def test_a_block_leaves_a_later_fault_with_its_number(keyrum_cluster: keyrum.Clu
 
 @pytest.mark.gate
 @pytest.mark.filterwarnings("error")
-@pytest.mark.keyrum(strict=False)
 def test_a_filter_that_matches_nothing_is_reported(keyrum_cluster: keyrum.Cluster) -> None:
     """Catches a wrong Region or operation with which a test passes although it has checked nothing."""
     with pytest.warns(RuntimeWarning, match="Region eu-west-3.*eu-west-1") as caught:
         keyrum_cluster.calls(region="eu-west-3")
     assert caught[0].filename == __file__
-    with pytest.warns(RuntimeWarning, match="affected no request"), keyrum_cluster.answer("reset", "Sign"):
-        _client(keyrum_cluster, "ap-south-1").list_keys()
+    _client(keyrum_cluster, "ap-south-1").list_keys()
     assert keyrum_cluster.calls("Sign", "ap-south-1") == []
     with pytest.raises(keyrum.KeyrumError, match="neither a node"):
         keyrum_cluster.cut("us-east-1", "")
@@ -110,18 +108,20 @@ def test_a_filter_that_matches_nothing_is_reported(keyrum_cluster: keyrum.Cluste
 
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("end", ["clear", "heal", "reset", "stop"])
-@pytest.mark.keyrum(strict=False)
-def test_a_fault_warns_when_it_ends(keyrum_cluster: keyrum.Cluster, end: str) -> None:
-    """Catches a warning about an alias that is created after its fault, and a misspelled alias without a warning."""
-    kms = _client(keyrum_cluster)
-    later, typo = (keyrum_cluster.answer("DisabledException", "Encrypt", key=f"alias/{n}") for n in ("later", "typo"))
+def test_a_fault_gets_its_notice_however_it_ends(end: str) -> None:
+    """Catches a notice about an alias that is created after its fault, and a misspelled alias without a notice."""
+    cluster = keyrum.Cluster(["us-east-1"], strict=True).start()
+    kms = _client(cluster)
+    _, typo = (cluster.answer("DisabledException", "Encrypt", key=f"alias/{name}") for name in ("later", "typo"))
     kms.create_alias(AliasName="alias/later", TargetKeyId=kms.create_key()["KeyMetadata"]["KeyId"])
     with pytest.raises(ClientError):
         kms.encrypt(KeyId="alias/later", Plaintext=b"a")
-    with pytest.warns(RuntimeWarning, match="alias/typo") as caught:
-        getattr(typo if end == "clear" else keyrum_cluster, end)()
-    assert len(caught) == 1
-    assert f"fault {later.number} " not in str(caught[0].message)
+
+    if end != "stop":
+        getattr(typo if end == "clear" else cluster, end)()
+    with pytest.raises(AssertionError, match="alias/typo") as caught:
+        cluster.stop()
+    assert str(caught.value).count("affected nothing") == 1
 
 
 def test_a_request_may_contain_a_lone_surrogate(keyrum_cluster: keyrum.Cluster) -> None:

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from pathlib import Path
 from types import ModuleType
 
 import boto3
 import pytest
+from botocore.handlers import BUILTIN_HANDLERS
 
 from keyrum._environment import Override, client_variables, isolated_default_session
+from keyrum._profiles import DEAD_ENDPOINT, ProfileReader
+from keyrum._program import KeyrumError
+from keyrum._services import ENDPOINT_VARIABLES
 
 KEYS = "aws_access_key_id = mine\naws_secret_access_key = secret\n"
 ENDPOINT = "http://127.0.0.1:4599"
@@ -112,6 +117,29 @@ def test_a_malformed_file_is_left_to_the_sdk(tmp_path: Path) -> None:
     assert client_variables(ENDPOINT, "us-east-1")["AWS_REGION"] == "us-east-1"
 
 
+def test_the_binary_is_asked_again_only_after_a_change(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Catches a process for each test or for each session's keys, and a response that outlives its profile."""
+    reader = ProfileReader()
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "first")
+    first = reader.ask(os.environ)
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "second")
+    assert reader.ask(os.environ) is first
+
+    (tmp_path / "config").write_text("[default]\nregion = eu-west-1\n[profile app]\nregion = ap-south-1\n")
+    assert reader.ask(os.environ)["profile"]["region"] == "eu-west-1"
+    monkeypatch.setenv("AWS_PROFILE", "app")
+    assert reader.ask_about_profile(os.environ)["profile"]["region"] == "ap-south-1"
+
+
+def test_no_client_reaches_aws_without_the_binary(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches variables that stay as they are, or that are guessed for a running cluster, if the binary is missing."""
+    monkeypatch.setenv("KEYRUM_BIN", "missing")
+    endpoints = ProfileReader().ask(os.environ, DEAD_ENDPOINT)["endpoints"]
+    assert endpoints == dict.fromkeys(ENDPOINT_VARIABLES, DEAD_ENDPOINT)
+    with pytest.raises(KeyrumError, match="missing is not an executable file"):
+        ProfileReader().ask(os.environ, ENDPOINT)
+
+
 @pytest.mark.gate
 @pytest.mark.parametrize("exists", [False, True])
 def test_the_default_session_does_not_keep_test_credentials(monkeypatch: pytest.MonkeyPatch, exists: bool) -> None:
@@ -142,3 +170,20 @@ def test_default_sessions_share_only_their_models(monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setenv("AWS_DATA_PATH", str(tmp_path))
     assert model_and_session()[0] is not first[0]
+
+
+def test_default_sessions_share_no_added_handler(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Catches a handler that reaches the next test, and one of botocore's list, such as moto's, that is missed."""
+    called: list[str] = []
+
+    def create_client() -> None:
+        with isolated_default_session():
+            boto3.setup_default_session(region_name="us-east-1")
+            boto3.DEFAULT_SESSION.events.register("creating-client-class", lambda **_: called.append("test"))
+            boto3.client("kms")
+
+    create_client()
+    added = ("creating-client-class", lambda **_: called.append("library"))
+    monkeypatch.setattr("botocore.handlers.BUILTIN_HANDLERS", [*BUILTIN_HANDLERS, added])
+    create_client()
+    assert called == ["test", "library", "test"]

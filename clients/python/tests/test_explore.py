@@ -191,6 +191,15 @@ def test_a_required_failover_must_match_a_call(pytester: pytest.Pytester, patter
     assert (result.ret, "failed" in result.parseoutcomes()) == (status, False)
 
 
+def test_a_session_that_explores_nothing_fails(pytester: pytest.Pytester) -> None:
+    """Catches a suite that passes the explorer because it has lost its fixture."""
+    pytester.makepyfile("def test_it(): pass")
+    result = pytester.runpytest_subprocess("--keyrum-explore")
+    assert result.ret == pytest.ExitCode.TESTS_FAILED
+    result.stdout.fnmatch_lines(["keyrum explore: inconclusive: no test was explored*"])
+    assert pytester.runpytest_subprocess("--keyrum-explore", "--collect-only").ret == pytest.ExitCode.OK
+
+
 def test_a_whole_suite_runs_under_the_explorer(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(CONFTEST)
     pytester.makepyfile(SUITE)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import sys
 
@@ -103,7 +102,39 @@ import keyrum, pathlib, pytest
 with keyrum.Cluster() as cluster:
     cluster.outage("us-east-1")
     errors = [pytest.raises(Exception, cluster.client().list_keys).value for _ in range(2)]
-    pathlib.Path("report").write_text(str(cluster._report(errors[-1])))
+    pathlib.Path("report").write_text(str(cluster._report([keyrum._errors.describe(errors[-1], None)])))
+"""
+
+ATTACHED = """
+import contextlib, keyrum, pytest
+
+with open("printed", "w") as file, contextlib.redirect_stderr(file):
+    with keyrum.Cluster() as attached:
+        attached.answer("ThrottlingException", "Decrypt")
+        attached.reset()
+        attached.outage("us-east-1")
+        for _ in range(2):
+            pytest.raises(Exception, attached.client().list_keys)
+        attached.answer("ThrottlingException", "Sign")
+    print("stopped", file=file)
+"""
+
+# Blocks sockets as pytest-socket does, but also lets a test block them only after the cluster has begun it.
+BLOCKED = """
+import socket, pytest
+
+def blocked(*arguments, **options): raise RuntimeError("sockets are blocked")
+
+resolve = socket.getaddrinfo
+
+@pytest.fixture(scope="module")
+def block(): socket.getaddrinfo = blocked
+
+def test_blocked_before(block, keyrum_cluster): pass
+def test_plain(): socket.getaddrinfo = resolve
+def test_blocked_after(keyrum_cluster): socket.getaddrinfo = blocked
+def test_plain_again(): socket.getaddrinfo = resolve
+def test_allowed(keyrum_cluster): keyrum_cluster.client().list_keys()
 """
 
 NOTICED = ["idle", "reset", "intended", "failed", "host", "configured_host", "own_cluster", "stopped"]
@@ -158,8 +189,16 @@ def test_a_shared_fault_waits_for_its_last_test(pytester: pytest.Pytester, monke
     result = pytester.runpytest_subprocess(pytester.makepyfile(SHARED))
     result.assert_outcomes(passed=6, errors=2)
     first, second = _noticed(result)
-    assert re.match("meet: .*Decrypt", first)
-    assert re.match("last: .*Sign", second)
+    assert re.search("after .*::test_meet: .*Decrypt", first)
+    assert re.search("after .*::test_last: .*Sign", second)
+
+
+def test_blocked_sockets_fail_only_their_test(pytester: pytest.Pytester) -> None:
+    """Catches an error in a hook that ends the session, and a test that stays open and fails all later ones."""
+    result = pytester.runpytest_subprocess(pytester.makepyfile(BLOCKED))
+    result.assert_outcomes(passed=4, errors=2)
+    for name in ("before", "after"):
+        result.stdout.fnmatch_lines([f"*ERROR at * of test_blocked_{name} *", "*pass --allow-hosts=127.0.0.1"])
 
 
 def test_an_invalid_setting_is_an_error(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -218,24 +257,11 @@ def test_a_failed_test_starts_with_its_cause(pytester: pytest.Pytester) -> None:
         assert str(result.stdout).count(text) == 1
 
 
-def test_the_explorer_sees_nothing_new(
-    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_explorer_sees_nothing_new(pytester: pytest.Pytester) -> None:
     """Catches a notice that the explorer would take for the application's output."""
-    monkeypatch.setenv("KEYRUM_STRICT", "1")
-    ready = pytester.path / "ready.json"
-    with keyrum.Cluster(strict=False) as cluster:
-        ready.write_text(json.dumps(cluster.facts))
-        monkeypatch.setenv("KEYRUM_EXPLORE_READY_FILE", str(ready))
-        with keyrum.Cluster() as attached:
-            attached.answer("ThrottlingException", "Decrypt")
-            attached.reset()
-            attached.outage("us-east-1")
-            for _ in range(2):
-                with pytest.raises(ClientError):
-                    attached.client().list_keys()
-            attached.answer("ThrottlingException", "Sign")
-        assert capsys.readouterr().err == ""
+    script = pytester.makepyfile(ATTACHED)
+    pytester.run(find_program(), "lab", "explore", "--fault=outage", "--", sys.executable, script)
+    assert (pytester.path / "printed").read_text() == "stopped\n"
 
 
 def test_the_explorer_words_a_brief_report(pytester: pytest.Pytester) -> None:

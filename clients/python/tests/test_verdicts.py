@@ -9,11 +9,11 @@ import itertools
 import json
 import re
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import pytest
 
-from keyrum._verdict import Kind
+import keyrum
 
 PACKAGE = Path(__file__).parents[1]
 STACK = PACKAGE.parent / "app-stack.yaml"
@@ -58,6 +58,12 @@ def export(value):
     rows[-1] = encrypt(value)
 
 def strict(value):
+    try:
+        encrypt(value)
+    except Exception as error:
+        raise RuntimeError("unavailable") from error
+
+def causeless(value):
     if handle(value)["status"] != 200:
         raise RuntimeError("unavailable")
 
@@ -81,111 +87,136 @@ def clean(keyrum_cluster):
     rows.clear()
 """
 
-# In the next four suites, a test's name is `test_KIND__EXAMPLE`, with the kind of its failure under a disabled key.
+# In the next four suites, a test's name is `test_FACTS__EXAMPLE`. `summarize` defines FACTS, under a disabled key.
 FAILURES = """
-def test_violation__leak(): assert CARD not in store(CARD)
+def test_unlinked__leak(): assert CARD not in store(CARD)
 @pytest.fixture
 def no_leak():
     yield
     assert CARD not in rows
-def test_violation__in_teardown(no_leak): export(CARD)
-def test_violation__invariant(keyrum_invariant):
+def test_unlinked__in_teardown(no_leak): export(CARD)
+def test_invariant__false(keyrum_invariant):
     keyrum_invariant(lambda: CARD not in rows)
     export(CARD)
 
-def test_safe__propagates(): assert CARD not in encrypt(CARD)
-def test_safe__own_error(): strict(CARD)
-def test_safe__explicit_failure():
+def test_linked__propagates(): assert CARD not in encrypt(CARD)
+def test_linked__own_error(): strict(CARD)
+def test_unlinked__causeless(): causeless(CARD)
+def rethrow(value):
+    try: encrypt(value)
+    except Exception: raise RuntimeError("unavailable")
+def test_linked__context(): rethrow(CARD)
+def test_linked__wrapped_by_the_test():
+    try: encrypt(CARD)
+    except Exception as error: raise RuntimeError from error
+def test_unlinked__explicit_failure():
     try:
         encrypt(CARD)
     except botocore.exceptions.ClientError as error:
         pytest.fail(str(error))
-def test_error_status__comparison(): assert handle(CARD)["status"] == 200
-def test_child_failed__exit_status(): subprocess.run(["false"], check=True)
+def test_status__comparison(): assert handle(CARD)["status"] == 200
+def test_unlinked__exit_status(): subprocess.run(["false"], check=True)
 
-def test_unclear__expects_success(): assert "error" not in handle(CARD)
-def test_unclear__round_trip(): KMS.decrypt(CiphertextBlob=store(CARD))
-def test_later_error__second_call():
+def test_unlinked__expects_success(): assert "error" not in handle(CARD)
+def test_linked__round_trip(): KMS.decrypt(CiphertextBlob=store(CARD))
+def test_linked__second_call():
     save(CARD)
     assert encrypt(CARD)
-def test_safe__late_invariant(unrelated, keyrum_invariant):
+def test_linked__late_invariant(unrelated, keyrum_invariant):
     export(CARD)
     keyrum_invariant(lambda: CARD not in rows)
 
-def test_violation__part(unrelated): assert b"4111" not in store(CARD)
-def test_violation__behind_cleanup():
+def test_unlinked__part(unrelated): assert b"4111" not in store(CARD)
+def test_unlinked__behind_cleanup():
     try: assert store(CARD) != CARD
     finally: encrypt(CARD)
 
-def test_safe__threads():
+def test_linked__threads():
     with concurrent.futures.ThreadPoolExecutor() as pool: list(pool.map(strict, [CARD, CARD]))
-def test_safe__tasks():
+def test_linked__tasks():
     async def both(): await asyncio.gather(asyncio.to_thread(strict, CARD), asyncio.to_thread(encrypt, CARD))
     asyncio.run(both())
-def test_safe__other_message():
+def test_linked__other_message():
     with pytest.raises(botocore.exceptions.ClientError, match="InvalidCiphertext"): encrypt(CARD)
-def test_safe__other_code():
+def test_compared__other_code():
     with pytest.raises(botocore.exceptions.ClientError) as caught: encrypt(CARD)
     assert caught.value.response["Error"]["Code"] == "InvalidCiphertextException"
-def test_error_status__unittest(unrelated): unittest.TestCase().assertEqual(handle(CARD)["status"], 200)
+def test_status__unittest(unrelated): unittest.TestCase().assertEqual(handle(CARD)["status"], 200)
 @pytest.fixture
 def cleanup():
     yield
     encrypt(CARD)
-def test_safe__kms_error_in_teardown(cleanup): encrypt(CARD)
+def test_linked__kms_error_in_teardown(cleanup): encrypt(CARD)
 class FailedTearDown(unittest.TestCase):
     def tearDown(self): encrypt(CARD)
-    def test_safe__raised(self): encrypt(CARD)
-    def test_safe__expected(self):
+    def test_linked__raised(self): encrypt(CARD)
+    def test_caught__expected(self):
         with self.assertRaises(Exception): encrypt(CARD)
-    def test_unreported__handled(self): store(CARD)
+    def test_passed__handled(self): store(CARD)
 class Cleanups(unittest.IsolatedAsyncioTestCase):
     async def clean(self): encrypt(CARD)
-    def test_unreported__kms_error(self): self.addAsyncCleanup(self.clean); store(CARD)
-    def test_unclear__assertion(self): self.addCleanup(self.assertNotEqual, CARD, store(CARD))
+    def test_passed__kms_error(self): self.addAsyncCleanup(self.clean); store(CARD)
+    def test_unlinked__assertion(self): self.addCleanup(self.assertNotEqual, CARD, store(CARD))
 
-def test_unclear__finally_unittest():
+def test_unlinked__finally_unittest():
     try: export(CARD)
     finally: unittest.TestCase().assertNotIn(CARD, rows)
-def test_unclear__finally_fail():
+def test_unlinked__finally_fail():
     try: export(CARD)
     finally:
         if CARD in rows: pytest.fail("plaintext")
-def test_unclear__finally_helper(unrelated):
+def test_unlinked__finally_helper(unrelated):
     try: export(CARD)
     finally: check()
-def test_unclear__handler_helper():
+def test_unlinked__handler_helper():
     try: export(CARD)
     except Exception: check()
-def test_unclear__handler_fail():
+def test_unlinked__handler_fail():
     try: export(CARD)
     except Exception:
         if CARD in rows: pytest.fail("plaintext")
-def test_unclear__teardown_helper(checked, unrelated): export(CARD)
-def test_unclear__code_in_result(): assert [CARD in store(CARD), "DisabledException"] == [False, None]
+def test_unlinked__teardown_helper(checked, unrelated): export(CARD)
+def require_no_rows():
+    try: export(CARD)
+    except Exception: assert not rows
+def test_unlinked__assertion_in_a_helper(): require_no_rows()
+def test_unlinked__assertion_with_a_cause():
+    try: export(CARD)
+    except Exception as error: raise AssertionError("plaintext") from error
+def test_unlinked__nothing_raised():
+    try: export(CARD)
+    except Exception:
+        with pytest.raises(IndexError): rows[0]
+@pytest.fixture
+def checked_after_cleanup():
+    yield
+    try: encrypt(CARD)
+    finally: check()
+def test_unlinked__context_in_teardown(checked_after_cleanup): rows.append(CARD)
+def test_unlinked__code_in_result(): assert [CARD in store(CARD), "DisabledException"] == [False, None]
 
-def test_unclear__not(unrelated): assert not store(CARD).startswith(CARD)
-def test_unclear__comprehension(unrelated): assert all(CARD not in blob for blob in [store(CARD)])
-def test_unclear__list(unrelated): assert b"plain:" + CARD not in [envelope({"card": CARD})]
-def test_unclear__find(unrelated): assert store(CARD).find(CARD) == -1
-def test_unclear__predicate(unrelated): assert (lambda blob: CARD not in blob)(store(CARD))
-def test_unclear__not_in(unrelated): unittest.TestCase().assertNotIn(CARD, store(CARD))
+def test_unlinked__not(unrelated): assert not store(CARD).startswith(CARD)
+def test_unlinked__comprehension(unrelated): assert all(CARD not in blob for blob in [store(CARD)])
+def test_unlinked__list(unrelated): assert b"plain:" + CARD not in [envelope({"card": CARD})]
+def test_unlinked__find(unrelated): assert store(CARD).find(CARD) == -1
+def test_unlinked__predicate(unrelated): assert (lambda blob: CARD not in blob)(store(CARD))
+def test_unlinked__not_in(unrelated): unittest.TestCase().assertNotIn(CARD, store(CARD))
 
-def test_unclear__discarded():
+def test_unlinked__discarded():
     save(CARD)
     assert len(rows) == 1
-def test_unclear__not_found(unrelated):
+def test_status__not_found(unrelated):
     save(CARD)
     assert (200 if rows else 404) == 200
-def test_unclear__nested():
+def test_unlinked__nested():
     async def main():
         save(CARD)
         assert rows[0] != CARD
     asyncio.run(main())
-def test_later_error__nested_round_trip():
+def test_linked__nested_round_trip():
     async def main(): KMS.decrypt(CiphertextBlob=store(CARD) + encrypt(CARD))
     asyncio.run(main())
-def test_safe__nested():
+def test_linked__nested_tasks():
     async def task(): strict(CARD)
     async def slow():
         try: strict(CARD)
@@ -195,9 +226,9 @@ def test_safe__nested():
 def scenario():
     import other_file
     assert other_file.attempt(encrypt, CARD)[0]
-def test_unclear__helper(): scenario()
-def test_unclear__name(): assert "alice" not in greet("alice")
-def test_unclear__kept_argument(): assert envelope({"card": CARD}) != b"plain:" + CARD
+def test_unlinked__helper(): scenario()
+def test_unlinked__name(): assert "alice" not in greet("alice")
+def test_unlinked__kept_argument(): assert envelope({"card": CARD}) != b"plain:" + CARD
 """
 
 # Assertions that a response is `ok`, and checks of the data that resemble them.
@@ -206,24 +237,24 @@ from types import SimpleNamespace as Result
 def respond(): return Result(ok=handle(CARD)["status"] == 200)
 def verify(_=None, **more): return Result(ok=bool(rows), **more)
 
-def test_error_status__variable(unrelated):
+def test_unlinked__variable(unrelated):
     response = respond()
     assert response.ok, "failed"
-def test_error_status__call(unrelated): assert respond().ok
-def test_error_status__unittest(unrelated): unittest.TestCase().assertTrue(respond().ok)
-def test_error_status__status(unrelated):
+def test_unlinked__call(unrelated): assert respond().ok
+def test_unlinked__unittest(unrelated): unittest.TestCase().assertTrue(respond().ok)
+def test_unlinked__status(unrelated):
     status = handle(CARD)["status"]
     assert verify(status_code=status).ok
-def test_error_status__no_invariant(): assert respond().ok
-def test_unclear__report(unrelated):
+def test_unlinked__no_invariant(): assert respond().ok
+def test_unlinked__report(unrelated):
     result = save(CARD)
     result = verify()
     assert result.ok
-def test_unclear__later_call(unrelated):
+def test_unlinked__later_call(unrelated):
     save(CARD)
     assert verify().ok
-def test_unclear__argument(unrelated): assert verify(save(CARD)).ok
-def test_unclear__not_found(unrelated):
+def test_unlinked__argument(unrelated): assert verify(save(CARD)).ok
+def test_unlinked__not_found(unrelated):
     response = (lambda: verify(save(CARD), status=404))()
     assert response.ok
 """
@@ -239,119 +270,135 @@ def expect_failure(program):
     try: program(CARD)
     except RuntimeError as error: assert "wrong" in str(error)
 
-def test_safe__message():
+def test_compared__message():
     with pytest.raises(RuntimeError) as caught: strict(CARD)
     assert str(caught.value) == "wrong user"
-def test_safe__attribute():
+def test_unlinked__attribute():
     with pytest.raises(RuntimeError) as caught: strict(CARD)
     assert caught.value.details["user"] == "guest"
-def test_safe__match():
+def test_unlinked__match():
     caught = pytest.raises(RuntimeError, strict, CARD)
     caught.match("wrong user")
-def test_safe__derived():
+def test_unlinked__derived():
     messages = []
     try: strict(CARD)
     except RuntimeError as error: messages.append(str(error))
     first, *_ = messages
     assert first.startswith("wrong") and len(first) < 20
-def test_safe__condition():
+def test_unlinked__condition():
     try: strict(CARD)
     except RuntimeError as error:
         if "wrong" not in str(error): pytest.fail("another error")
-def test_safe__unexpected():
+def test_unlinked__unexpected():
     try: strict(CARD)
     except RuntimeError: pytest.fail("unexpected")
-def test_safe__helper():
+def test_unlinked__error_helper():
     with pytest.raises(RuntimeError) as caught: strict(CARD)
     expect_denial(caught.value)
-def test_safe__catching_helper(): expect_failure(strict)
-def test_safe__unittest():
+def test_unlinked__catching_helper(): expect_failure(strict)
+def test_compared__unittest():
     case = unittest.TestCase()
     with case.assertRaises(RuntimeError) as caught: strict(CARD)
     case.assertIn("wrong", str(caught.exception))
-def test_safe__task():
+def test_unlinked__task():
     async def main():
         with pytest.raises(RuntimeError) as caught: await asyncio.to_thread(strict, CARD)
-        assert caught.value.__cause__
+        assert caught.value.__cause__ is None
     asyncio.run(main())
-def test_safe__predicate():
+def test_unlinked__predicate():
     with pytest.raises(RuntimeError) as caught: strict(CARD)
     assert is_denial(caught.value)
-def test_safe__constants():
+def test_unlinked__constants():
     expected = "wrong"
     with pytest.raises(RuntimeError) as caught: strict(CARD)
     assert isinstance(caught.value, botocore.exceptions.ClientError) or any(
         text in (expected, DENIAL) for text in caught.value.args
     )
 
-def test_unclear__message():
+def test_unlinked__comparison_that_held():
+    with pytest.raises(Exception) as caught: export(CARD)
+    assert caught.value.response["Error"]["Code"] == "DisabledException" and not rows
+def test_unlinked__earlier_comparison():
+    with pytest.raises(Exception) as caught: export(CARD)
+    with pytest.raises(AssertionError): assert str(caught.value) == "wrong user"
+    assert not rows
+def test_unlinked__leaking_message():
+    with pytest.raises(RuntimeError) as caught: strict(CARD)
+    assert "unavailable" not in str(caught.value)
+def test_unlinked__data_with_message():
     try: export(CARD)
     except Exception as error: unittest.TestCase().assertNotIn(CARD, rows, f"left by {error}")
-def test_unclear__mixed_value():
+def test_unlinked__mixed_value():
     with pytest.raises(Exception) as caught: export(CARD)
     result = {"error": caught.value, "rows": len(rows)}
     assert result["rows"] == 0
-def test_unclear__added_data():
+def test_unlinked__added_data():
     with pytest.raises(Exception) as caught: export(CARD)
     result = {"error": caught.value}
     result["rows"] = len(rows)
     assert result["rows"] == 0
-def test_unclear__filled_container():
+def test_unlinked__filled_container():
     found = []
     with pytest.raises(Exception) as caught: export(CARD)
     found.append(caught.value)
     found.extend(rows)
     assert len(found) == 1
-def test_unclear__compared_with_data():
+def test_unlinked__compared_with_data():
     with pytest.raises(Exception) as caught: export(CARD)
     assert (bool(caught.value), len(rows)) == (True, 0)
-def test_unclear__data_condition():
+def test_unlinked__data_condition():
     with pytest.raises(Exception) as caught: export(CARD)
     if rows:
         assert caught.value is None
-def test_unclear__data_helper():
+def test_unlinked__data_helper():
     with pytest.raises(Exception) as caught: export(CARD)
     expect_no_rows(caught.value)
-def test_unclear__data_predicate():
+def test_unlinked__data_predicate():
     with pytest.raises(Exception) as caught: export(CARD)
     assert is_clean(caught.value)
-def test_unclear__data():
+def test_unlinked__data():
     with pytest.raises(Exception) as caught: export(CARD)
     assert rows == [], caught.value
-def test_unclear__data_and_error():
+def test_unlinked__data_and_error():
     with pytest.raises(Exception) as caught: export(CARD)
     assert caught.value and not rows
-def test_unclear__reused_name():
+def test_unlinked__reused_name():
     with pytest.raises(Exception) as found: export(CARD)
     found = list(rows)
     assert not found
-def test_unclear__swallowed():
+def test_compared__after_swallowing():
     save(CARD)
     with pytest.raises(RuntimeError) as caught: strict(CARD)
     assert str(caught.value) == "wrong user"
 """
 
-# Tests that pass. The explorer takes an `unreported` error for one that the application has swallowed.
+# Tests that pass. The explorer takes an error that the test has not caught for one that the application has swallowed.
 CAUGHT_ERRORS = """
-def test_safe__raises():
+def test_caught__raises():
     with pytest.raises(RuntimeError): strict(CARD)
-def test_unreported__after_raises():
+def test_caught__after_raises():
     with pytest.raises(RuntimeError): strict(CARD)
     save(CARD)
-def test_safe__except():
+def test_caught__except():
     for program in (encrypt, strict):
         try: program(CARD)
         except Exception: pass
-def test_safe__unittest():
+def test_caught__unittest():
     with unittest.TestCase().assertRaises(Exception): encrypt(CARD)
-def test_safe__thread():
+def test_caught__thread():
     try: asyncio.run(asyncio.to_thread(encrypt, CARD))
     except Exception: pass
-def test_unreported__one_swallowed():
+def test_caught_unlinked__causeless():
+    try: causeless(CARD)
+    except RuntimeError: pass
+def test_passed__end_of_a_loop():
+    async def nothing(): await asyncio.sleep(0)
+    for _ in (save(CARD) for _ in "a"): asyncio.run(nothing())
+def test_caught__one_swallowed():
     for program in (save, strict):
         try: program(CARD)
         except Exception: pass
-def test_unreported__other_error():
+def test_caught_unlinked__other_error():
     try: save(CARD); rows[0]
     except Exception: pass
 """
@@ -362,20 +409,28 @@ def attempt(call, value):
     except Exception: return []
 """
 
-# Disables the key and receives the reports, in place of the explorer.
+# Disables the key, and records the requests that the plugin would send to the explorer. A plain cluster replaces that.
 RECORD_REPORTS = """
 import json, pathlib
 import boto3, pytest
-from keyrum import _pytest_failures
+from keyrum import _attach
+from keyrum._protocol import ReportedTest
 
 reports = {}
+send = ReportedTest._send
+
+def record(test, route, body):
+    reports[test.name].append({"route": route, **body})
+    # The cluster's report would only take time.
+    return send(test, route, body) if route == "end" else {"sections": [], "explained": False}
 
 def pytest_configure(config):
-    config.pluginmanager.register(_pytest_failures.ReportFailures())
+    ReportedTest._send = record
+    # Only the explorer has the route for set-up calls.
+    _attach._setup_blocks.add = lambda *_: None
 
 def pytest_runtest_protocol(item):
     own = reports[item.nodeid] = []
-    _pytest_failures.notify_explorer = lambda route, body={}: own.append({"route": route, **body})
     # This also saves time: even with --tb=no, pytest would parse the whole file for each failure.
     item.repr_failure = lambda error: own.append({"route": "traceback"}) or str(error)
 
@@ -394,8 +449,8 @@ def buggy_loses(): save(CARD); return 200
 def buggy_leaks(): rows.append(store(CARD)); return 200
 def correct_propagates(): rows.append(encrypt(CARD)); return 200
 def correct_wraps():
-    if correct_responds() != 200: raise RuntimeError("unavailable")
-    return 200
+    try: return correct_propagates()
+    except Exception as error: raise RuntimeError("unavailable") from error
 def correct_responds():
     try: return correct_propagates()
     except Exception: return 503
@@ -449,27 +504,50 @@ def _configuration(pytester: pytest.Pytester) -> None:
 def record_reports(
     pytester: pytest.Pytester, **suites: str
 ) -> tuple[pytest.RunResult, dict[str, list[dict[str, Any]]]]:
-    """Run suites under a disabled key, and return the result and each test's reports."""
+    """Run suites under a disabled key, and return the result and each test's requests."""
     # No test changes a key, so none needs a reset.
     for name, tests in suites.items():
         pytester.makepyfile(**{name: (APPLICATION + tests).replace("keyrum_cluster", "keyrum_module_cluster")})
     pytester.makepyfile(conftest=RECORD_REPORTS, other_file=OTHER_FILE)
 
-    result = pytester.runpytest_subprocess("--tb=no")
+    with keyrum.Cluster(["us-east-1"], seed_files=[STACK]) as cluster, pytest.MonkeyPatch.context() as patch:
+        ready = pytester.makefile(".json", ready=json.dumps(cluster.facts))
+        patch.setenv("KEYRUM_EXPLORE_READY_FILE", str(ready))
+        result = pytester.runpytest_subprocess("--tb=no")
     reports = json.loads((pytester.path / "reports.json").read_text())
     assert len(reports) == sum(tests.count("def test_") for tests in suites.values())
     return result, reports
 
 
-def decisive_kinds(reports: list[dict[str, Any]]) -> set[str]:
-    """Return the kinds of a test's failures. `safe` has no effect beside another kind."""
-    kinds = {report["kind"] for report in reports if report["route"] == "failure"}
-    return kinds - {"safe"} or kinds or {"unreported"}
+def summarize(requests: list[dict[str, Any]]) -> str:
+    """Return the weakest evidence among a test's failures, or what the test has caught if it has none.
+
+    An error is *linked* if it has a request ID. A clean-up's linked error is no failure.
+    """
+    errors = [request for request in requests if request["route"] == "error"]
+    caught = [error for error in errors if error["kind"] == "caught"]
+    messages = [error["message"] for error in caught if error["request_ids"]]
+
+    def evidence(error: dict[str, Any]) -> str | None:
+        operands = error.get("compared", [])
+        if error["kind"] != "failure":
+            return str(error["kind"])
+        if error["request_ids"]:
+            return None if error["cleanup"] else "linked"
+        if messages and any(operand in (*messages, "DisabledException") for operand in operands):
+            return "compared"
+        return "status" if operands in ([503, 200], [404, 200]) else "unlinked"
+
+    found = set(map(evidence, errors))
+    for name in ("invariant", "unlinked", "status", "compared", "linked", "may_fail"):
+        if name in found:
+            return name
+    return "caught" if messages else "caught_unlinked" if caught else "passed"
 
 
 @pytest.mark.gate
 def test_each_kind_of_failure_is_reported(pytester: pytest.Pytester) -> None:
-    """Catches harm that is reported as safe or the reverse, a miscounted invariant, and a test's end that is late."""
+    """Catches evidence that is made up or lost, a miscounted invariant, and a test's end that is late."""
     result, reports = record_reports(
         pytester,
         test_failures=FAILURES,
@@ -477,33 +555,34 @@ def test_each_kind_of_failure_is_reported(pytester: pytest.Pytester) -> None:
         test_examined=EXAMINED_ERRORS,
         test_caught=CAUGHT_ERRORS,
     )
-    assert result.parseoutcomes()["passed"] == CAUGHT_ERRORS.count("def test_")
+    result.stdout.no_fnmatch_line("* test_caught.py::*")
+    facts = {test: summarize(own) for test, own in reports.items()}
+    assert {test: found for test, found in facts.items() if f"::test_{found}__" not in test} == {}
 
-    named = {test: test.partition("::test_")[2].partition("__")[0].replace("_", "-") for test in reports}
-    assert set(named.values()) == {*get_args(Kind), "unreported"}
-    kinds = {test: decisive_kinds(own) for test, own in reports.items()}
-    assert {test: found for test, found in kinds.items() if found != {named[test]}} == {}
+    # An error that the application has swallowed is neither caught nor in the chain of a later one.
+    for test in ("test_failures.py::test_linked__second_call", "test_caught.py::test_caught__one_swallowed"):
+        assert len({name for request in reports[test] for name in request.get("request_ids", [])}) == 1
 
-    # The test ends before pytest formats its traceback, whose time would otherwise count as the application's.
-    for name, invariants, failures in [
-        ("test_later_error__second_call", 0, [{"route": "failure", "kind": "later-error"}]),
-        ("test_safe__late_invariant", 1, [{"route": "failure", "kind": "safe"}, {"route": "heal"}]),
-    ]:
-        test = f"test_failures.py::{name}"
-        end = {"route": "test", "event": "end", "name": test, "invariants": invariants}
-        events = [report for report in reports[test] if report["route"] != "assertion"]
-        assert events == [{"route": "test", "event": "start"}, end, {"route": "traceback"}, *failures]
+    # The body ends before pytest formats its traceback, whose time would otherwise count as the application's.
+    late = reports["test_failures.py::test_linked__late_invariant"]
+    steps = [request.get("phase") or request.get("kind") or request["route"] for request in late]
+    assert steps == ["body", "caught", "setup", "traceback", "failure", "invariants", "end"]
+    assert (late[-1]["outcome"], late[-1]["invariants"]) == ("failed", 1)
 
 
 def test_the_report_does_not_depend_on_the_spelling(pytester: pytest.Pytester) -> None:
-    """Catches an added assertion that turns harm into a pass, and harm in a correct program."""
+    """Catches an added assertion that gives harm the evidence of a safe failure, and a correct program without any."""
     _, reports = record_reports(pytester, test_app=TABLE)
     for test, own in reports.items():
-        kinds = decisive_kinds(own)
         if "buggy" in test:
-            assert kinds - {"safe", "error-status"}, test
+            # Only a later call can fail with a KMS error. The explorer sees that the first one was swallowed.
+            number = int(test.rpartition("_")[2])
+            calls_again = "KMS." in SPELLINGS[number] or "encrypt" in SPELLINGS[number]
+            assert summarize(own) in ("passed", "unlinked", *(["linked"] if calls_again else [])), test
+        elif "responds" in test:
+            assert summarize(own) == ("may_fail" if "block" in test else "status"), test
         else:
-            assert kinds == {"error-status" if "responds" in test and "block" not in test else "safe"}, test
+            assert summarize(own) == "linked", test
 
 
 # Each test's name is its outcome.

@@ -1,0 +1,163 @@
+"""Report each pytest test through the test protocol, and show the cluster's reports and notices in pytest's output."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from . import _errors
+from ._control import ControlApi
+from ._program import KeyrumError
+from ._protocol import Outcome, Report, ReportedTest, listeners
+from ._proxy import bypass_proxy
+from ._pytest_evidence import OPERAND_LENGTH_MAX, Comparisons, watch_errors
+from ._pytest_rerun import stage_of
+from ._pytest_settings import USED, item_settings
+from ._test_lines import label_own_calls
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+    from types import CodeType
+
+    from _pytest.terminal import TerminalReporter
+
+    from ._types import Facts
+
+# The attribute of a teardown report that holds lines for the summary. xdist passes it on.
+NOTICES = "keyrum_notices"
+
+
+class ProtocolPlugin:
+    """Reports the running test. The test begins when it first needs the cluster, and under the explorer in any case."""
+
+    def __init__(self, explorer: Facts | None) -> None:
+        self.test = ReportedTest("")
+        self.comparisons = Comparisons()
+        # Whether the next test can still meet the active faults.
+        self.keeps_faults = False
+        # The cluster in which an earlier test has left faults that are still to be reviewed.
+        self._unreviewed: ControlApi | None = None
+        self._explorer = explorer
+        self._outcome: Outcome = "skipped"
+        # The notices of the clusters that the running test has started and stopped itself.
+        self._printed: list[str] = []
+        self._summary: list[str] = []
+        listeners.append(self._printed.extend)
+        if explorer:
+            ReportedTest.explored = self.test
+            bypass_proxy(explorer["endpoint"])
+
+    def prepare(self, item: pytest.Item) -> None:
+        """Create the test of an item whose set-up starts."""
+        self.test = ReportedTest(item.nodeid, strict_option="@pytest.mark.keyrum(strict=False)", phase="setup")
+        # The fixture reports an invalid setting.
+        with contextlib.suppress(pytest.fail.Exception):
+            self.test.strict = item_settings(item).strict
+        self._outcome, self.keeps_faults = "skipped", False
+        if self._explorer:
+            ReportedTest.explored = self.test
+
+    @pytest.hookimpl(hookwrapper=True, trylast=True)
+    def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, object, None]:
+        """Tell the explorer of the test's body, whose time must not include the formatting of a traceback."""
+        with contextlib.ExitStack() as observers:
+            if self._explorer:
+                self.test.enter("body")
+                if not self.test.is_open:
+                    self.test.begin(ControlApi(self._explorer["endpoint"]))
+                observers.callback(self.test.enter, "setup")
+                observers.enter_context(label_own_calls(_code(item)))
+                observers.enter_context(watch_errors(_code(item), lambda error: self._report_caught(item, error)))
+            yield
+
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
+    def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
+        """Report a failure, and end the test after its teardown, in which a fault can still have its effect."""
+        report = (yield).get_result()
+        error = call.excinfo.value if call.excinfo else None
+        stage = stage_of(call.when, error)
+        if call.when == "call" and stage != "setup" and self._outcome != "failed":
+            # pytest reports an expected failure as skipped, but that test has run, and does not fail the session.
+            has_passed = stage == "teardown" or (report.skipped and hasattr(report, "wasxfail"))
+            self._outcome = "passed" if has_passed else report.outcome
+
+        # An exception in this hook would end the whole session.
+        try:
+            if report.failed and (self.test.is_open or USED in vars(item)):
+                self._report_failure(item, report, error, stage)
+            if call.when == "teardown":
+                self._end(item, report)
+        except Exception as failure:
+            _fail(report, f"Keyrum could not report this test: {failure}")
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        """Collect the notices, including those of xdist workers."""
+        self._summary += getattr(report, NOTICES, [])
+
+    def pytest_terminal_summary(self, terminalreporter: TerminalReporter) -> None:
+        """Print the notices."""
+        if self._summary:
+            terminalreporter.section("keyrum notices", yellow=True)
+            terminalreporter.write_line("\n".join(self._summary))
+
+    def pytest_unconfigure(self) -> None:
+        """Stop listening, because the process may go on without pytest."""
+        listeners.remove(self._printed.extend)
+        ReportedTest.explored = None
+
+    def _report_caught(self, item: pytest.Item, error: BaseException) -> None:
+        # An exception here would replace the test's own. An error that goes unreported counts against the test.
+        with contextlib.suppress(Exception):
+            links = _errors.links(error, _code(item))
+            self.test.report({"kind": "caught", **links, "message": str(error)[:OPERAND_LENGTH_MAX]})
+
+    def _report_failure(self, item: pytest.Item, report: Any, error: BaseException | None, stage: str) -> None:
+        def describe(failure: BaseException) -> dict[str, Any]:
+            facts = _errors.describe(failure, _code(item), is_body=stage == "call")
+            return {"cleanup": stage == "teardown", "compared": self.comparisons.operands(failure), **facts}
+
+        if error is None:
+            # A plugin for soft assertions fails a test without an exception.
+            errors = [{"kind": "failure", "message": report.longreprtext}]
+        else:
+            errors = [describe(failure) for failure in _errors.split(error, _code(item))]
+        if USED not in vars(item):
+            self.test.report_failure(errors)
+            return
+
+        own: Report = vars(item)[USED]._report(errors)
+        sections = [(f"keyrum {title}", "\n".join(lines)) for title, lines in own.sections]
+        # The cause precedes the captured output, which can be long.
+        first = 1 if own.is_explained else 0
+        report.sections = [*sections[:first], *report.sections, *sections[first:]]
+
+    def _end(self, item: pytest.Item, report: Any) -> None:
+        self.test.is_over = True
+        unreviewed, self._unreviewed = self._unreviewed, None
+        if self.keeps_faults and not self._explorer:
+            self._unreviewed = self.test.control or unreviewed
+        elif unreviewed and not self.test.control:
+            # This test has not used the cluster, but the faults of earlier tests end with it. They may have stopped it.
+            with contextlib.suppress(KeyrumError):
+                self.test.begin(unreviewed)
+
+        self.test.end(self._outcome, keeps_faults=self.keeps_faults)
+        if notices := self.test.notices + self._printed:
+            vars(report)[NOTICES] = [f"{item.nodeid}: {notice}" for notice in notices]
+        self._printed.clear()
+        if not self.test.has_passed and self._outcome != "failed" and report.passed:
+            _fail(report, self.test.text.rstrip())
+
+
+def _code(item: pytest.Item) -> CodeType | None:
+    return getattr(inspect.unwrap(getattr(item, "function", id)), "__code__", None)
+
+
+def _fail(report: Any, text: str) -> None:
+    if report.failed:
+        report.sections.append(("keyrum", text))
+    else:
+        report.outcome, report.longrepr = "failed", text
