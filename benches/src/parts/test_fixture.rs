@@ -2,7 +2,8 @@
 //!
 //! **Question.** How long does it take a test to get a clean cluster, and how much time does `lab explore` add to each
 //! run of a command? How much faster is an exploration with four jobs? How much CPU time does forking save in
-//! `pytest --keyrum-explore`? What does one more pytest test cost, beside moto's `mock_aws`?
+//! `pytest --keyrum-explore`? What does one more pytest test cost, beside moto's `mock_aws`, and beside the *floor*:
+//! pytest and boto3 against a server that costs nothing?
 //!
 //! **Estimate.** A reset or a restore commits one entry in each Region (1 ms). Each node reopens its listeners
 //! (0.5 ms), and writes its history and a snapshot without syncing (1 ms, plus 5 ms for 10,000 keys). The explorer adds
@@ -36,8 +37,10 @@ const SEEDED_KEYS: usize = 10_000;
 
 const THREE_NODES: &str = "2 x 3 nodes in one process, ephemeral";
 
-/// The targets for one more pytest test: its speed beside moto, and the CPU time that a large seed file may add.
+/// The targets for one more pytest test: its speed beside moto, its cost beside the floor, and the CPU time that a large
+/// seed file may add.
 const TIMES_AS_FAST_AS_MOTO: f64 = 4.0;
+const TIMES_THE_FLOOR_MAX: f64 = 2.0;
 const SEED_COST_MS_MAX: f64 = 25.0;
 
 const LACKS_MODULES: &str = "python3 lacks pytest, boto3 or moto";
@@ -129,10 +132,11 @@ fn compare_forking(
     Ok(())
 }
 
-/// Compares the CPU time of one more pytest test with that under moto's `mock_aws`, and with that under a large seed
-/// file. The first comparison leads the README's table.
+/// Compares the CPU time of one more pytest test with that under moto's `mock_aws`, with the floor, and with that under a
+/// large seed file. The first comparison leads the README's table.
 fn compare_one_more_test(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     const LABEL: &str = "One more pytest test: CPU time";
+    const FLOOR_LABEL: &str = "One more pytest test, beside the floor";
     const SEEDED_LABEL: &str = "One more pytest test, 500 seeded keys and roles";
     const SETUP: &str = "A new boto3 client and three calls";
     let Some(result) = run_script(settings, "one_more_test.py", "boto3, moto")? else {
@@ -147,6 +151,11 @@ fn compare_one_more_test(settings: &RunSettings, report: &mut Report) -> Result<
         row = row.with_packaged_ratio(number_in(&result, "packaged")? / moto_ms);
     }
     report.row(row.with_target(Target::MaximumRatio(1.0 / TIMES_AS_FAST_AS_MOTO)).in_readme());
+
+    let floor_ms = number_in(&result, "floor")?;
+    let row =
+        Row::new(FLOOR_LABEL, SETUP, plain_ms, Unit::Milliseconds).against("a server that costs nothing", floor_ms);
+    report.row(row.with_target(Target::MaximumRatio(TIMES_THE_FLOOR_MAX)));
 
     let row = Row::new(SEEDED_LABEL, SETUP, number_in(&result, "seeded")?, Unit::Milliseconds);
     let limit_ms = (plain_ms + SEED_COST_MS_MAX).floor();
