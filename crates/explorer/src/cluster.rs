@@ -17,8 +17,11 @@ use keyrum_control::Failure;
 use keyrum_control::api_client::EndpointUrl;
 use keyrum_control::controller::Controller;
 use keyrum_control::discovery::run_file::RunFile;
+use keyrum_node::data::DataDir;
+use keyrum_peers::certs;
 use keyrum_runner::processes::last_message;
 use keyrum_runtime::World;
+use keyrum_server::http::Tls;
 use keyrum_types::{Region, hex};
 use serde_json::Value;
 use tokio::process::{Child, Command};
@@ -40,6 +43,12 @@ pub(crate) struct ClusterAddress {
 impl ClusterAddress {
     pub(crate) fn controller(&self) -> Controller {
         Controller::Remote(self.url.clone())
+    }
+
+    /// Returns the settings with which a port serves HTTPS beside HTTP, with the cluster's self-signed certificate.
+    pub(crate) fn optional_tls(&self, world: &World) -> Result<Tls, Failure> {
+        let (certificate, key) = certs::ensure_endpoint(&DataDir::certs_in(&self.data_dir), world.clock.now())?;
+        Ok(Tls::load(&certificate, &key)?.optional())
     }
 
     /// Returns the Regions that are currently running.
@@ -107,7 +116,7 @@ impl DevCluster {
             .as_str()
             .unwrap_or_default()
             .parse()
-            .map_err(|_| "the explorer cannot record calls over HTTPS; omit --tls-cert and --tls-key")?;
+            .map_err(|_| "the explorer serves HTTPS with its own certificate; omit --tls-cert and --tls-key")?;
         let data_dir = data_dir_in(&ready).ok_or("the cluster's ready file names no node")?.to_owned();
         // Matching a prefix covers `--regions=LIST`.
         let has_flag = |prefix: &str| arguments.iter().any(|argument| argument.to_string_lossy().starts_with(prefix));

@@ -287,7 +287,7 @@ impl ExploreSession {
         // Start the endpoint's server.
         let upstream = |url| Upstream::new(url, world.network.clone(), &cluster.address.data_dir);
         let current = Arc::new(CurrentRun { upstream: options.forward.clone().map(upstream), ..CurrentRun::default() });
-        let mut server_options = Options::default();
+        let mut server_options = Options { tls: Some(cluster.address.optional_tls(world)?), ..Options::default() };
         if options.forward.is_some() {
             let cluster_url = cluster.address.url.to_string().parse()?;
             let current = (!options.spares_forwarded).then(|| current.clone());

@@ -487,6 +487,21 @@ grep -qa KeyArn response
     assert_eq!([exploration.verdict(0, "throttle"), exploration.verdict(0, "short-page")], ["passed"; 2]);
 }
 
+/// Catches an endpoint that rejects HTTPS or has another certificate than its cluster, and a call over HTTPS that gets no
+/// fault.
+#[test]
+fn calls_over_https_are_explored() {
+    if !keyrum_prerequisites::boto3() {
+        return;
+    }
+    let script = r#"
+export AWS_ENDPOINT_URL_KMS=${KEYRUM_ENDPOINT/http/https} AWS_CA_BUNDLE=$KEYRUM_DATA/certs/endpoint.pem
+python3 -c 'import boto3; boto3.client("kms").encrypt(KeyId="alias/app", Plaintext=b"x")'"#;
+    let exploration = explore_with_key(&["--fault=reset,key-disabled", "--may-fail"], script);
+    let verdicts = ["reset", "key-disabled"].map(|fault| exploration.verdict(0, fault));
+    assert_eq!(verdicts, ["passed", "failed-safely"], "{}", exploration.text);
+}
+
 /// Catches a selector that matches nothing without a word, and a warning about one that matches.
 #[test]
 fn unmatched_selectors_are_reported() {
