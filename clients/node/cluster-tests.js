@@ -118,10 +118,9 @@ class ClusterTests {
    */
   async end(test, isSkipped) {
     const ending = await this.#end(test, isSkipped);
-    // The cluster does not know which of several tests has injected a fault, and an error would pass an inverted test.
-    const canFail = !test.isConcurrent && !test.info.isInverted && !isSkipped;
-    if (canFail && ending?.passed === false) throw new KeyrumError(ending.report.trim());
-    this.#postpone(ending, test.isConcurrent ? 'concurrent tests' : test.info.name);
+    // An error would pass an inverted test, and a framework may ignore that of a skipped one.
+    if (ending?.passed === false && !test.info.isInverted && !isSkipped) throw new KeyrumError(ending.report.trim());
+    this.#postpone(ending, test.info.name);
   }
 
   /** Ends the tests that the framework has left open, because another hook has failed. */

@@ -195,8 +195,8 @@ function fixture(options, hooks, classify = () => 'alone', describe = () => ({ n
     const isConcurrent = relation.startsWith('concurrent');
     const info = describe(context);
     if (!isSubtest) own.rejectConcurrency(relation);
-    const test = await (isSubtest ? tests.begin(info, 'current', isConcurrent) : holdRequests(own.begin(info, isConcurrent)));
-    begun.set(context, { test, isSubtest, earlierRoles: roles.selections });
+    const beginning = isSubtest ? tests.begin(info, 'current', isConcurrent) : holdRequests(own.begin(info, isConcurrent));
+    begun.set(context, { test: await beginning, isSubtest, earlierRoles: roles.selections });
   };
 
   const begunFirst = new Set();

@@ -85,7 +85,8 @@ function keepLast(block, entry) {
 /** Describes the running test. jest-circus stores an error alone, or paired with the place of the test. */
 function describeTest() {
   const test = circusState()?.currentlyRunningTest;
-  const errors = () => (test?.errors ?? []).map((/** @type {unknown} */ error) => (Array.isArray(error) ? error[0] : error));
+  const unpair = (/** @type {unknown} */ error) => (Array.isArray(error) ? error[0] : error);
+  const errors = () => test?.errors.map(unpair) ?? [];
   const name = /** @type {any} */ (globalThis).expect.getState().currentTestName ?? '';
   return { name, errors };
 }

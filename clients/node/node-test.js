@@ -36,7 +36,8 @@ function useCluster(options) {
     const { block } = register((hook) => test.after(hook), async () => void running.delete(test));
     if (block?.expectFailure) inverted.add(test);
     // A test that skips itself runs no `afterEach` hooks.
-    watchSkip(test);
+    watch(test, 'skip', skipped);
+    watch(test, 'todo', inverted);
     test.after(() => (ranAfterEach.has(test) ? undefined : endTest(test, skipped.has(test))));
     if (parents.length > 0) return isConcurrent ? 'concurrent-subtest' : 'subtest';
     return isConcurrent ? 'concurrent' : 'alone';
@@ -157,12 +158,17 @@ function runLast(block, entry, hook) {
   };
 }
 
-/** @param {any} test */
-function watchSkip(test) {
-  const { skip } = test;
-  test.skip = (/** @type {string | undefined} */ message) => {
-    skipped.add(test);
-    skip.call(test, message);
+/**
+ * Adds a test to a set when it calls a method of its context.
+ * @param {any} test
+ * @param {'skip' | 'todo'} name
+ * @param {WeakSet<object>} callers
+ */
+function watch(test, name, callers) {
+  const method = test[name];
+  test[name] = (/** @type {string | undefined} */ message) => {
+    callers.add(test);
+    method.call(test, message);
   };
 }
 
@@ -170,7 +176,13 @@ function watchSkip(test) {
 function describeTest(test) {
   // The runner wraps each error. A failed subtest has been reported on its own.
   const errors = () => (test.error && test.error.failureType !== 'subtestsFailed' ? [test.error.cause] : []);
-  return { name: test.fullName, errors, isInverted: inverted.has(test) };
+  return {
+    name: test.fullName,
+    errors,
+    get isInverted() {
+      return inverted.has(test);
+    },
+  };
 }
 
 exports.useCluster = useCluster;

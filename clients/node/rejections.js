@@ -31,7 +31,10 @@ function watchRejections(runnerFile, onRejection) {
   /** @type {WeakMap<Promise<unknown>, { awaited: Promise<unknown>, error?: unknown }>} */
   const waits = new WeakMap();
   let count = 0;
+  let isListening = false;
   const init = (/** @type {Promise<unknown>} */ derived, /** @type {Promise<unknown> | undefined} */ awaited) => {
+    // The wait of a listener would get a listener too, without end.
+    if (isListening) return;
     // A test may return a promise that it has derived, for which the runner then waits.
     if (awaited && waits.has(awaited)) return void waits.set(derived, { awaited });
     if (++count > PROMISES_MAX) return;
@@ -53,10 +56,12 @@ function watchRejections(runnerFile, onRejection) {
     try {
       // A second listener on a pending promise would cut off asynchronous stack traces.
       const isRejected = inspect(awaited, { depth: 0, customInspect: false }).includes('<rejected>');
+      isListening = true;
       if (isRejected) Promise.prototype.then.call(awaited, undefined, listener);
     } catch {
       // A subclass of Promise may refuse the call, and an exception in a hook would end the process.
     }
+    isListening = false;
   };
   return promiseHooks.createHook({ init, before });
 }

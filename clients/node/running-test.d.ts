@@ -11,7 +11,7 @@ export type TestInfo = {
      */
     runnerFile?: string;
     /**
-     * Whether the test passes by failing.
+     * Whether the test is expected to fail.
      */
     isInverted?: boolean;
 };

@@ -16,7 +16,7 @@ const { watchRejections } = require('./rejections.js');
  * @property {string} name
  * @property {() => any[]} errors Returns the errors of this attempt so far.
  * @property {string} [runnerFile] The file that calls the test's function, if its name is not fixed.
- * @property {boolean} [isInverted] Whether the test passes by failing.
+ * @property {boolean} [isInverted] Whether the test is expected to fail.
  */
 
 /**
@@ -119,14 +119,15 @@ class RunningTest {
   async end({ isSkipped, strict, keepsFaults }) {
     await this.#reportHandled();
     // The framework has recorded a violation as a hook's error.
-    if (!this.#hasViolation && !this.info.isInverted) await this.#reportFailures(this.#newErrors(), true);
+    const lateErrors = this.#hasViolation || this.info.isInverted ? [] : this.#newErrors();
+    await this.#reportFailures(lateErrors, true);
     if (!this.info.isInverted) process.stderr.write(this.#report);
 
     const hasFailed = this.#hasFailed || this.#hasViolation;
     const outcome = hasFailed ? 'failed' : isSkipped ? 'skipped' : 'passed';
     const ending = await this.open.end({ outcome, invariants: this.invariants.length, strict, keeps_faults: keepsFaults });
     // The framework already has the error of a failed test.
-    return ending && { ...ending, passed: ending.passed || hasFailed };
+    return ending && { ...ending, passed: ending.passed || hasFailed || lateErrors.length > 0 };
   }
 
   #newErrors() {

@@ -164,7 +164,7 @@ test('in a shared process, Vitest guards exactly the files that import the fixtu
   }
 });
 
-// Catches a reset before a subtest, which deletes the keys of its parent.
+// Catches a reset before a subtest, which deletes the keys of its parent, and a test that is never ended.
 test("a subtest shares its parent's state", async () => {
   const { status, output } = await run(process.execPath, ['test/frameworks/subtests.js']);
   assert.equal(status, 0, output);

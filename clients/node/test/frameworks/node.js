@@ -12,8 +12,8 @@ const { clients, modes, suite } = require('./suite.js');
 const { verdicts } = require('./verdicts.js');
 
 const concurrently = (name, body) => describe(name, { concurrency: 2 }, body);
-const spy = (body) => mock.fn(body);
 const framework = { describe, concurrently, beforeAll: before, test, concurrentTest: test };
+const forVerdicts = { afterEach, failingTest: test.expectFailure, spy: (body) => mock.fn(body) };
 if (process.env.MODES) modes(useCluster, framework);
 else if (process.env.AWAY) away(useCluster, { describe, test, beforeAll: before, afterAll: after, failingTest: test.expectFailure });
 else if (process.env.CAUSES) causes(useCluster({ regions: ['us-east-1'] }), { test, failingTest: test.expectFailure });
@@ -21,5 +21,5 @@ else if (process.env.CLIENTS) clients(useCluster, framework);
 else if (process.env.ROLES) roles(useCluster, { describe, test, afterEach });
 else if (process.env.NOTICES) notices(useCluster, test);
 else if (process.env.HOOKS) hooks(useCluster, { test, beforeAll: before, beforeEach, afterEach, afterAll: after });
-else if (process.env.VERDICTS) verdicts(useCluster, { ...framework, afterEach, failingTest: test.expectFailure, spy });
+else if (process.env.VERDICTS) verdicts(useCluster, { ...framework, ...forVerdicts });
 else suite(useCluster({ regions: ['eu-west-1'] }), test);

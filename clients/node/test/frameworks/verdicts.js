@@ -302,8 +302,14 @@ function verdicts(useCluster, { test, describe, afterEach, failingTest, retriedT
   });
   define('correct group', () => Promise.any([encrypt(), encrypt()]));
   define('buggy group', () => Promise.any([encrypt(), Promise.reject(new Error('a row is lost'))]));
+  define('correct derived and caught', async () => {
+    await encrypt().then(String).catch(() => {});
+    await encrypt().then(String).catch(() => {});
+  });
   define('correct unanswered', () => new KMS({ maxAttempts: 1, endpoint: 'http://127.0.0.1:2' }).listKeys({}));
   define('correct inverted', async () => void (await deny()), failingTest);
+  // Only node:test has no `expect`, and lets a test mark itself.
+  if (!expect) define('correct marked as inverted', async (context) => context.todo() ?? (await deny()));
   define('correct with set-up', async () => void (await cluster.setup(() => cluster.setup(() => {}))));
   const cleanUps = [];
   afterEach(() => cleanUps.pop()?.());
