@@ -35,8 +35,6 @@ declare class ClusterTests {
     end(test: RunningTest, isSkipped: boolean): Promise<void>;
     /** Ends the tests that the framework has left open, because another hook has failed. */
     endAbandoned(): Promise<void>;
-    /** Begins set-up calls, and returns the function that ends them. */
-    beginSetup(): Promise<() => Promise<void>>;
     /** @param {() => unknown} condition */
     addInvariant(condition: () => unknown): void;
     /**

@@ -4,7 +4,6 @@
  */
 'use strict';
 
-const { request } = require('./control.js');
 const { KeyrumError } = require('./errors.js');
 const { OpenTest, unlessDead } = require('./protocol.js');
 const { RunningTest } = require('./running-test.js');
@@ -36,11 +35,6 @@ class ClusterTests {
   #lifetime;
   /** @type {RunningTest[]} */
   #running = [];
-  /**
-   * The number of open set-up scopes, for each test and for the time between tests.
-   * @type {WeakMap<object, number>}
-   */
-  #setupDepths = new WeakMap();
   /**
    * The reports of the notices that are failures, but have failed no test.
    * @type {string[]}
@@ -152,44 +146,17 @@ class ClusterTests {
     else for (const notice of ending?.notices ?? []) process.stderr.write(`keyrum: ${prefix}${notice}\n`);
   }
 
-  /** The innermost test whose body is running. */
-  get #current() {
-    return this.#running.findLast(({ hasBodyEnded }) => !hasBodyEnded);
-  }
-
-  /** Begins set-up calls, and returns the function that ends them. */
-  async beginSetup() {
-    const [endpoint, test] = [this.#endpoint, this.#current];
-    const mark = async (/** @type {boolean} */ active) => {
-      if (!endpoint || !this.#host.isExplored() || test?.hasBodyEnded) return;
-      if (test) await test.open.enter(active ? 'setup' : 'body');
-      else await request(endpoint, 'POST', 'explore/setup', { body: { active } });
-    };
-    const changeDepth = (/** @type {number} */ by) => {
-      const depth = (this.#setupDepths.get(test ?? this) ?? 0) + by;
-      this.#setupDepths.set(test ?? this, depth);
-      return depth;
-    };
-
-    changeDepth(1);
-    await mark(true);
-    /** @type {number | undefined} */
-    let remaining;
-    return async () => {
-      if ((remaining ??= changeDepth(-1)) === 0) await mark(false);
-    };
-  }
-
   /** @param {() => unknown} condition */
   addInvariant(condition) {
     if (typeof condition !== 'function') throw new TypeError('an invariant must be a function: pass `() => CONDITION`');
-    if (!this.#current || this.isConcurrent) {
+    const test = this.#running.findLast(({ hasBodyEnded }) => !hasBodyEnded);
+    if (!test || this.isConcurrent) {
       throw new KeyrumError(
         'an invariant belongs to one test of useCluster: state it in a test that is not concurrent, or in a ' +
           '`beforeEach` hook that follows useCluster',
       );
     }
-    this.#current.invariants.push(condition);
+    test.invariants.push(condition);
   }
 
   /**

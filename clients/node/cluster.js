@@ -10,7 +10,7 @@ const { performance } = process.getBuiltinModule('node:perf_hooks');
 const { setTimeout: sleep } = process.getBuiltinModule('node:timers/promises');
 
 const { ClusterTests } = require('./cluster-tests.js');
-const { hasStatus, request } = require('./control.js');
+const { request } = require('./control.js');
 const { expireSessions } = require('./credentials.js');
 const { EXACT } = require('./children.js');
 const { childGetsAllServices, endpointVariables } = require('./environment.js');
@@ -26,7 +26,7 @@ const { issuedPaths } = require('./role-url.js');
 const { Roles, sessionVariables } = require('./roles.js');
 const { createScope, extractCallback, rejectCallbacks, runScope } = require('./scope.js');
 const { addHeaders, patchSdk } = require('./sdk.js');
-const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
+const { DevServer, ExplorerServer, POLL_INTERVAL } = require('./server.js');
 
 /** @import { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js' */
 /** @import { FailoverOptions, Session, Workload } from './index.js' */
@@ -81,6 +81,8 @@ class Cluster {
   /** @type {{ destroy(): void }[]} */
   #clients = [];
   #injected = new InjectedFaults(this, () => this.#server);
+  /** The number of open set-up scopes. Unlike a test's phase, one can begin before a test or outlast it. */
+  #setupDepth = 0;
   #tests;
   /** @type {Roles} */
   #roles;
@@ -747,7 +749,19 @@ class Cluster {
    * @param {(scope: Scope) => unknown} [callback]
    */
   async setup(callback) {
-    return runScope(createScope(await this.#tests.beginSetup()), callback);
+    const endpoint = this.#isAttached ? this.endpoint : undefined;
+    const mark = async (/** @type {boolean} */ active) => {
+      if (endpoint) await request(endpoint, 'POST', 'explore/setup', { body: { active } });
+    };
+    await mark(true);
+    this.#setupDepth += 1;
+    let isOpen = true;
+    const scope = createScope(async () => {
+      if (isOpen) this.#setupDepth -= 1;
+      isOpen = false;
+      if (this.#setupDepth === 0) await mark(false);
+    });
+    return runScope(scope, callback);
   }
 
   /**
@@ -885,19 +899,7 @@ class Cluster {
 
   /** Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes. */
   async reset() {
-    const deadline = performance.now() + (this.#options.startLimit ?? START_LIMIT);
-    for (;;) {
-      try {
-        await this.#request('POST', 'reset');
-        break;
-      } catch (cause) {
-        // Retry while another reset is in progress.
-        if (!hasStatus(cause, 409) || performance.now() > deadline) {
-          throw new KeyrumError(`failed to reset the cluster: ${/** @type {Error} */ (cause).message}`, { cause });
-        }
-      }
-      await sleep(POLL_INTERVAL);
-    }
+    await this.#request('POST', 'reset');
     await this.#forgetState();
   }
 

@@ -70,7 +70,8 @@ test('an outage affects one Region, and lasts for its callback', async () => {
 
 test('a scope clears only its own fault, also after an error or a reset', async () => {
   const stale = await cluster.hold();
-  await cluster.reset();
+  // Resets take turns.
+  await Promise.all([cluster.reset(), cluster.reset()]);
   const lag = await cluster.lag('eu-west-1');
   await stale.clear();
   const error = new Error('in the callback');

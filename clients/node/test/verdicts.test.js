@@ -46,7 +46,6 @@ const FACTS = [
 
   [/group$/, /failure call1; failure call2; failed$|failure call2; failure call1; failed$/],
   [/unanswered$/, 'failure unanswered; failed'],
-  [/set-up$/, /^(setup; )+body; passed$/],
   [/clean-up$/, 'caught call1; failure call2 in the clean-up; passed'],
   [/nested$/, /^(?=.*caught call1)(?=.*failure call1)(?=.*passed with 1 invariant)(?!.*failure.*failure).*; failed$/],
 ];

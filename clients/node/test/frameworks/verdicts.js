@@ -310,7 +310,6 @@ function verdicts(useCluster, { test, describe, afterEach, failingTest, retriedT
   define('correct inverted', async () => void (await deny()), failingTest);
   // Only node:test has no `expect`, and lets a test mark itself.
   if (!expect) define('correct marked as inverted', async (context) => context.todo() ?? (await deny()));
-  define('correct with set-up', async () => void (await cluster.setup(() => cluster.setup(() => {}))));
   const cleanUps = [];
   afterEach(() => cleanUps.pop()?.());
   define('correct clean-up', () => encrypt().catch(() => {}).then(() => void cleanUps.push(encrypt)));
