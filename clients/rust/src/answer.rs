@@ -55,15 +55,6 @@ impl Answer {
         self.with_argument("--after-change".to_owned())
     }
 
-    /// Returns whether the fault is limited to an operation, a key, a caller or a Region.
-    pub(crate) fn has_filter(&self) -> bool {
-        let is_filter = |argument: &String| {
-            let name = argument.split('=').next();
-            !matches!(name, Some("--times" | "--share" | "--after-change"))
-        };
-        self.0[1..].iter().any(is_filter)
-    }
-
     pub(crate) fn arguments(&self) -> Vec<&str> {
         self.0.iter().map(String::as_str).collect()
     }

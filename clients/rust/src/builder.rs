@@ -7,7 +7,8 @@ use std::process::Command;
 use crate::cluster::Server;
 use crate::explorer::{self, Attachment};
 use crate::process::Process;
-use crate::{Cluster, Error, Facts, review};
+use crate::protocol::Test;
+use crate::{Cluster, Error, Facts};
 
 const ENFORCE_IAM: &str = "--enforce-iam";
 
@@ -59,8 +60,8 @@ impl Builder {
         self
     }
 
-    /// Sets whether a fault that has affected nothing fails the test: a reset or a restore returns an error, and
-    /// dropping the cluster panics. This is the default, unless `KEYRUM_STRICT` is 0. Otherwise the fault is printed.
+    /// Sets whether a fault that has affected nothing fails the test, so that dropping the cluster panics. This is the
+    /// default, unless `KEYRUM_STRICT` is 0. Otherwise the fault is printed.
     pub fn strict(mut self, strict: bool) -> Self {
         self.strict = Some(strict);
         self
@@ -103,7 +104,6 @@ impl Builder {
                     .to_owned(),
             ));
         }
-        let is_strict = self.strict.map_or_else(review::is_strict_by_default, Ok)?;
         let configured = self.program.clone().map(PathBuf::into_os_string);
         let configured = configured.or_else(|| std::env::var_os("KEYRUM_BIN"));
         let program = PathBuf::from(configured.unwrap_or_else(|| "keyrum".into()));
@@ -115,13 +115,15 @@ impl Builder {
             if self.has_seed_files && facts.seeded == Some(false) {
                 return Err(Error("the test requires seed files, but the explorer's cluster has none: pass --seed-file to `keyrum lab explore`".to_owned()));
             }
-            let _attachment = Attachment::new(&facts.endpoint)?;
-            return Ok(Cluster::new(program, Server::Explorer { _attachment }, facts, is_strict));
+            let (_attachment, test) = Attachment::new(&facts.endpoint)?;
+            return Ok(Cluster::new(program, Server::Explorer { _attachment }, facts, Some(test), self.strict));
         }
         let mut command = Command::new(&program);
         command.args(self.own_arguments());
         let (process, facts) = Process::start(command, &self.flags)?;
-        Ok(Cluster::new(program, Server::Own(process), facts, is_strict))
+        let has_control_api = facts.endpoint.starts_with("http://");
+        let test = has_control_api.then(|| Test::begin(&facts.endpoint, "current")).transpose()?;
+        Ok(Cluster::new(program, Server::Own(process), facts, test, self.strict))
     }
 
     /// Returns the arguments that precede the user's flags.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use crate::commands::Commands;
 use crate::explorer::Attachment;
-use crate::faults::{LatestGuards, PendingWarnings};
+use crate::http::Request;
 use crate::process::Process;
-use crate::report::InterruptedFaults;
-use crate::{Answer, Builder, Error, Facts, FaultGuard, forward_warnings};
+use crate::protocol::{Report, Test, unavailable};
+use crate::{Answer, Builder, Error, Facts, FaultGuard, QUERY_TIMEOUT, forward_warnings};
 
 /// The process behind a [`Cluster`].
 #[derive(Debug)]
@@ -27,39 +27,34 @@ pub struct Cluster {
     pub(crate) commands: Arc<Commands>,
     pub(crate) server: Server,
     facts: Facts,
-    pub(crate) is_strict: bool,
-    pub(crate) interrupted_faults: InterruptedFaults,
-    pub(crate) latest_guards: LatestGuards,
-    pub(crate) pending_warnings: PendingWarnings,
+    /// The open test. A cluster that serves only HTTPS has none.
+    pub(crate) test: Option<Test>,
+    strict: Option<bool>,
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprint!("{}", self.report());
+            eprint!("{}{}", self.test.as_ref().map_or_default(Test::report_of_panic), self.process_report());
         }
-        self.warn_about_unmatched(None);
-
-        if let Err(error) = self.deliver(self.review()) {
+        if let Some(Err(error)) = self.test.as_ref().map(|test| test.end(self.strict)) {
             panic!("{error}");
         }
     }
 }
 
 impl Cluster {
-    pub(crate) fn new(program: PathBuf, server: Server, facts: Facts, is_strict: bool) -> Self {
-        Self {
-            commands: Arc::new(Commands::new(program, &facts)),
-            server,
-            facts,
-            is_strict,
-            interrupted_faults: InterruptedFaults::default(),
-            latest_guards: LatestGuards::default(),
-            pending_warnings: PendingWarnings::default(),
-        }
+    pub(crate) fn new(
+        program: PathBuf,
+        server: Server,
+        facts: Facts,
+        test: Option<Test>,
+        strict: Option<bool>,
+    ) -> Self {
+        Self { commands: Arc::new(Commands::new(program, &facts)), server, facts, test, strict }
     }
 
-    /// Returns whether the test runs under the explorer, which takes all new output for the application's own.
+    /// Returns whether the test runs under the explorer.
     pub(crate) fn is_explored(&self) -> bool {
         matches!(self.server, Server::Explorer { .. })
     }
@@ -71,7 +66,7 @@ impl Cluster {
 
     /// Returns the endpoint URL, which serves all Regions.
     pub fn endpoint(&self) -> &str {
-        &self.facts.endpoint
+        self.test.as_ref().map_or(&self.facts.endpoint, |test| &test.endpoint)
     }
 
     /// Returns the addresses of the cluster's endpoint and nodes.
@@ -85,6 +80,24 @@ impl Cluster {
             Server::Own(process) => process.output(),
             Server::Explorer { .. } => String::new(),
         }
+    }
+
+    /// Returns the text that is printed when a test panics: why its last request failed, the recent KMS calls, the
+    /// faults, and the end of the cluster's output. A failed query is reported in the text.
+    pub fn report(&self) -> String {
+        let response = self.send(Request::new("POST", "diagnosis").timeout(QUERY_TIMEOUT));
+        let report = response.and_then(|response| response.json()).map_or_else(unavailable, |Report { report }| report);
+        report + &self.process_report()
+    }
+
+    /// Returns the sections of a report that are about the cluster's process.
+    fn process_report(&self) -> String {
+        let output = self.output();
+        let project = self.facts.project.as_ref().map_or_default(|file| file.display().to_string());
+        let sections = [("project", if output.contains(&project) { "" } else { &project }), ("dev", &output)];
+
+        let shown = sections.into_iter().filter(|(_, text)| !text.is_empty());
+        shown.map(|(title, text)| format!("keyrum {title}:\n  {}\n", text.replace('\n', "\n  "))).collect()
     }
 
     /// Runs a `keyrum` command against this cluster, such as `["fault", "delay", "50ms", "us-east-1"]`, and returns
@@ -104,7 +117,7 @@ impl Cluster {
     pub(crate) fn control_output(&self, arguments: &[&str]) -> Result<String, Error> {
         let mut arguments = arguments.to_vec();
         if self.is_explored() {
-            arguments.extend(["--endpoint", self.endpoint()]);
+            arguments.extend(["--endpoint", &self.facts.endpoint]);
         }
         self.commands.run(&arguments)
     }
@@ -154,7 +167,6 @@ impl Cluster {
 
     /// Clears all injected faults, restarts killed nodes and resumes paused nodes.
     pub fn heal(&self) -> Result<(), Error> {
-        self.warn_about_unmatched(None);
         self.control(&["fault", "heal"])
     }
 }

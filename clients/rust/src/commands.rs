@@ -1,5 +1,6 @@
 //! Runs `keyrum` commands against one cluster.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::AtomicU64;
@@ -25,7 +26,22 @@ impl Commands {
 
     /// Runs a command, and returns its standard output.
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<String, Error> {
+        self.run_with(arguments, [])
+    }
+
+    /// Runs a command with changes to its environment, in which `None` unsets a variable.
+    pub(crate) fn run_with<'a>(
+        &self,
+        arguments: &[&str],
+        variables: impl IntoIterator<Item = (&'a OsStr, Option<&'a OsStr>)>,
+    ) -> Result<String, Error> {
         let mut command = Command::new(&self.program);
+        for (name, value) in variables {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
         command.args(arguments).stdin(Stdio::null());
         if let Some(data) = &self.data {
             command.env("KEYRUM_DATA", data);

@@ -9,7 +9,6 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::http::{Request, Response, encode};
-use crate::review::Review;
 use crate::{Cluster, Decision, Error, POLL_INTERVAL, START_TIMEOUT, warn};
 
 /// A recorded KMS request. It contains no secrets.
@@ -100,7 +99,7 @@ pub struct Snapshot(String);
 
 impl Cluster {
     pub(crate) fn send(&self, request: Request<'_>) -> Result<Response, Error> {
-        request.send(self.endpoint())
+        request.send(&self.facts().endpoint)
     }
 
     /// Advances every Region's clock by a duration, rounded up to whole milliseconds, and waits for due rotations and
@@ -194,7 +193,9 @@ impl Cluster {
     /// Returns the cluster to a snapshot, and clears all faults and calls. A snapshot can be restored repeatedly.
     pub fn restore(&self, snapshot: &Snapshot) -> Result<(), Error> {
         let path = format!("snapshots/{}/restore", encode(&snapshot.0));
-        self.replace_state(|| self.send(Request::new("POST", &path))?.json())
+        self.send(Request::new("POST", &path))?.check()?;
+        self.end_sessions();
+        Ok(())
     }
 
     /// Deletes a snapshot.
@@ -205,30 +206,24 @@ impl Cluster {
 
     /// Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes.
     pub fn reset(&self) -> Result<(), Error> {
-        self.replace_state(|| reset(self.endpoint()))
+        let deadline = Instant::now() + START_TIMEOUT;
+        let response = loop {
+            let response = self.send(Request::new("POST", "reset"))?;
+            let is_another_in_progress = response.status == 409;
+            if !is_another_in_progress || Instant::now() > deadline {
+                break response;
+            }
+            sleep(POLL_INTERVAL);
+        };
+
+        response.check().map_err(|error| Error(format!("failed to reset the cluster: {error}")))?;
+        self.end_sessions();
+        Ok(())
     }
 
-    /// Runs a reset or a restore, which ends all faults and sessions.
-    fn replace_state(&self, replace: impl FnOnce() -> Result<Review, Error>) -> Result<(), Error> {
-        self.warn_about_unmatched(None);
-        let review = replace()?;
+    /// Makes each [`Role`](crate::Role) check that it still exists, after a reset or a restore.
+    fn end_sessions(&self) {
         self.commands.generation.fetch_add(1, Ordering::Relaxed);
-        self.interrupted_faults.numbers().clear();
-        self.deliver(review)
-    }
-}
-
-/// Resets the cluster, and retries while another reset is in progress.
-pub(crate) fn reset(endpoint: &str) -> Result<Review, Error> {
-    let deadline = Instant::now() + START_TIMEOUT;
-    loop {
-        let response = Request::new("POST", "reset").send(endpoint)?;
-        let is_another_in_progress = response.status == 409;
-        if !is_another_in_progress || Instant::now() > deadline {
-            let failed = |error| Error(format!("failed to reset the cluster: {error}"));
-            return response.json().map_err(failed);
-        }
-        sleep(POLL_INTERVAL);
     }
 }
 

@@ -3,22 +3,14 @@
 use std::ffi::OsString;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use serde_json::json;
-
-use crate::cluster::Server;
 use crate::http::Request;
-use crate::{Cluster, Error, control};
+use crate::protocol::Test;
+use crate::{Cluster, Error};
 
-/// This process's use of the explorer's cluster, which all threads share.
-#[derive(Debug)]
-struct Usage {
-    attachments: usize,
-    setup_guards: usize,
-}
-
-fn usage() -> MutexGuard<'static, Usage> {
-    static USAGE: Mutex<Usage> = Mutex::new(Usage { attachments: 0, setup_guards: 0 });
-    USAGE.lock().unwrap_or_else(PoisonError::into_inner)
+/// Returns how many clusters of this process use the explorer's.
+fn attachments() -> MutexGuard<'static, usize> {
+    static ATTACHMENTS: Mutex<usize> = Mutex::new(0);
+    ATTACHMENTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the path of the explorer's ready file, or `None` outside the explorer.
@@ -43,20 +35,19 @@ pub(crate) fn require_enforcement(endpoint: &str) -> Result<(), Error> {
 pub(crate) struct Attachment(());
 
 impl Attachment {
-    /// Resets the cluster, because a test expects a new one, unless another test of this process is still using it.
-    pub(crate) fn new(endpoint: &str) -> Result<Self, Error> {
-        let mut usage = usage();
-        if usage.attachments == 0 {
-            control::reset(endpoint)?;
-        }
-        usage.attachments += 1;
-        Ok(Self(()))
+    /// Begins a test. That resets the cluster, because a test expects a new one, unless another test of this process is
+    /// still using it.
+    pub(crate) fn new(endpoint: &str) -> Result<(Self, Test), Error> {
+        let mut attachments = attachments();
+        let test = Test::begin(endpoint, if *attachments == 0 { "initial" } else { "current" })?;
+        *attachments += 1;
+        Ok((Self(()), test))
     }
 }
 
 impl Drop for Attachment {
     fn drop(&mut self) {
-        usage().attachments -= 1;
+        *attachments() -= 1;
     }
 }
 
@@ -64,8 +55,8 @@ impl Drop for Attachment {
 #[derive(Debug)]
 #[must_use = "the set-up scope ends when the guard is dropped: bind it with `let _guard = ...`"]
 pub struct SetupGuard<'a> {
-    /// The explorer's endpoint, until the guard has ended.
-    endpoint: Option<&'a str>,
+    /// The explored test, until the guard has ended.
+    test: Option<&'a Test>,
 }
 
 impl SetupGuard<'_> {
@@ -75,15 +66,7 @@ impl SetupGuard<'_> {
     }
 
     fn end(&mut self) -> Result<(), Error> {
-        let Some(endpoint) = self.endpoint.take() else {
-            return Ok(());
-        };
-        let mut usage = usage();
-        usage.setup_guards -= 1;
-        match usage.setup_guards {
-            0 => mark_setup(endpoint, false),
-            _ => Ok(()),
-        }
+        self.test.take().map_or(Ok(()), |test| test.change_setup(false))
     }
 }
 
@@ -95,21 +78,14 @@ impl Drop for SetupGuard<'_> {
     }
 }
 
-fn mark_setup(endpoint: &str, active: bool) -> Result<(), Error> {
-    let request = Request::new("POST", "explore/setup").json(&json!({ "active": active }));
-    request.send(endpoint)?.check()
-}
-
 impl Cluster {
     /// Marks all KMS calls as set-up calls until the guard is dropped. `keyrum lab explore` injects no faults into
     /// set-up calls. Outside the explorer, the guard has no effect. Guards may be nested.
     pub fn setup(&self) -> Result<SetupGuard<'_>, Error> {
-        if let Server::Own(_) = self.server {
-            return Ok(SetupGuard { endpoint: None });
+        let test = self.test.as_ref().filter(|_| self.is_explored());
+        if let Some(test) = test {
+            test.change_setup(true)?;
         }
-        let mut usage = usage();
-        mark_setup(self.endpoint(), true)?;
-        usage.setup_guards += 1;
-        Ok(SetupGuard { endpoint: Some(self.endpoint()) })
+        Ok(SetupGuard { test })
     }
 }

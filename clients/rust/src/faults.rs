@@ -1,14 +1,10 @@
 //! Faults that last as long as a guard, and the list of active faults.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::http::Request;
-use crate::{Answer, Cluster, Error, warn};
+use crate::{Answer, Cluster, Error};
 
 /// How a Region fails in an [outage](Cluster::outage).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -60,41 +56,9 @@ pub(crate) struct NodeStatus {
 /// The response to the injection of a fault.
 #[derive(Debug, Deserialize)]
 struct Injected {
-    number: u64,
-    warning: Option<String>,
-}
-
-/// Counts the guards of each fault number. Once an `answer` or a `cut` has ended, the cluster gives its number to the
-/// next fault, which an earlier guard must not clear.
-#[derive(Debug, Default)]
-pub(crate) struct LatestGuards(Mutex<BTreeMap<u64, u64>>);
-
-impl LatestGuards {
-    fn counts(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The cluster's warnings about active faults, by fault number. Each waits until its fault ends, because the test may
-/// still create the key or alias that the fault names.
-#[derive(Debug, Default)]
-pub(crate) struct PendingWarnings(Mutex<BTreeMap<u64, String>>);
-
-impl PendingWarnings {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// How a guard recognizes its fault.
-#[derive(Debug)]
-enum Target {
-    /// A fault whose number is never reused.
-    Reserved,
-    /// A fault of this kind. With `must_match`, it causes a warning if it has had no effect when the guard ends.
-    Reusable { kind: String, must_match: bool },
-    /// A killed or paused node.
-    Stopped(String),
+    number: Option<u64>,
+    /// The node that was killed or paused.
+    node: Option<String>,
 }
 
 /// Keeps one fault active. Dropping the guard clears that fault, and prints any error to standard error.
@@ -103,10 +67,8 @@ enum Target {
 pub struct FaultGuard<'a> {
     cluster: &'a Cluster,
     number: u64,
-    /// This guard's position among the guards with this number.
-    position: u64,
     /// The fault, until the guard has ended.
-    target: Option<Target>,
+    target: Option<Injected>,
 }
 
 impl FaultGuard<'_> {
@@ -126,33 +88,19 @@ impl FaultGuard<'_> {
     }
 
     fn end(&mut self) -> Result<(), Error> {
-        let is_latest = self.cluster.latest_guards.counts().get(&self.number) == Some(&self.position);
-        let Some(target) = self.target.take().filter(|target| is_latest || matches!(target, Target::Stopped(_))) else {
-            return Ok(());
+        let number = match self.target.take() {
+            Some(Injected { number: Some(number), .. }) => number,
+            Some(Injected { node: Some(node), .. }) => return self.cluster.bring_back(&node),
+            _ => return Ok(()),
         };
-        match target {
-            Target::Reserved => {}
-            Target::Stopped(node) => return self.cluster.bring_back(&node),
-            Target::Reusable { kind, must_match } => {
-                let is_own = |fault: &ActiveFault| fault.number == self.number && fault.kind == kind;
-                if !self.cluster.faults()?.iter().any(is_own) {
-                    return Ok(());
-                }
-                if must_match {
-                    let mut pending = self.cluster.pending_warnings.lock();
-                    pending.entry(self.number).or_insert_with(|| "check its filters".to_owned());
-                }
-            }
-        }
 
-        self.cluster.warn_about_unmatched(Some(self.number));
-        let path = format!("faults/{}", self.number);
-        let response = self.cluster.send(Request::new("DELETE", &path))?;
+        // The cluster never gives the number to another fault.
+        let response = self.cluster.send(Request::new("DELETE", &format!("faults/{number}")))?;
         let was_already_cleared = response.status == 404;
         if !was_already_cleared {
             response.check()?;
-            if std::thread::panicking() {
-                self.cluster.interrupted_faults.numbers().push(self.number);
+            if let Some(test) = self.cluster.test.as_ref().filter(|_| std::thread::panicking()) {
+                test.state().interrupted_faults.push(number);
             }
         }
         Ok(())
@@ -173,16 +121,7 @@ impl Cluster {
     /// Dropping the guard clears the fault, or brings back a killed or paused node. Those two have the number 0, as have
     /// `flip` and `tear`, which are permanent.
     pub fn fault(&self, words: &str) -> Result<FaultGuard<'_>, Error> {
-        let result: Value = self.run_fault_command(words, &[])?;
-        let text = |name: &str| result[name].as_str().map(str::to_owned);
-        let (number, warning) = (result["number"].as_u64().unwrap_or(0), text("warning"));
-        let own = self.faults()?.into_iter().find(|fault| fault.number == number);
-        Ok(match own {
-            Some(ActiveFault { kind, .. }) => {
-                self.guard(Injected { number, warning }, Target::Reusable { kind, must_match: false })
-            }
-            None => FaultGuard { cluster: self, number, position: 0, target: text("node").map(Target::Stopped) },
-        })
+        self.inject_by_command(words, &[])
     }
 
     /// Resumes or restarts a node, unless it runs.
@@ -242,10 +181,9 @@ impl Cluster {
         self.inject(&json!({ "fault": "hold", "key": key }))
     }
 
-    /// Works like [`answer`](Self::answer), until the guard is dropped. The guard prints a warning if the fault's
-    /// filters have matched no request.
+    /// Works like [`answer`](Self::answer), until the guard is dropped.
     pub fn answer_guard(&self, answer: Answer) -> Result<FaultGuard<'_>, Error> {
-        self.inject_by_command("answer", &answer.arguments(), answer.has_filter())
+        self.inject_by_command("answer", &answer.arguments())
     }
 
     /// Works like [`cut`](Self::cut) if `other` is `None`, or else like [`cut_between`](Self::cut_between), until the
@@ -257,56 +195,24 @@ impl Cluster {
     ) -> Result<FaultGuard<'_>, Error> {
         let mut parties = vec![node_or_region];
         parties.extend(other.into());
-        self.inject_by_command("cut", &parties, false)
+        self.inject_by_command("cut", &parties)
     }
 
     fn inject(&self, fault: &Value) -> Result<FaultGuard<'_>, Error> {
         let response = self.send(Request::new("POST", "faults").json(fault))?;
-        Ok(self.guard(response.json()?, Target::Reserved))
+        Ok(self.guard(response.json()?))
     }
 
     /// Injects a fault whose arguments the CLI parses.
-    fn inject_by_command(
-        &self,
-        kind: &'static str,
-        arguments: &[&str],
-        must_match: bool,
-    ) -> Result<FaultGuard<'_>, Error> {
-        let injected = self.run_fault_command(kind, arguments)?;
-        Ok(self.guard(injected, Target::Reusable { kind: kind.to_owned(), must_match }))
-    }
-
-    fn run_fault_command<T: DeserializeOwned>(&self, words: &str, arguments: &[&str]) -> Result<T, Error> {
+    fn inject_by_command(&self, words: &str, arguments: &[&str]) -> Result<FaultGuard<'_>, Error> {
         let output = self.control_output(&[&["fault", words, "--json"], arguments].concat())?;
-        serde_json::from_str(&output)
-            .map_err(|error| Error(format!("unexpected output of `keyrum fault {words}`: {error}")))
+        let injected = serde_json::from_str(&output);
+        Ok(self
+            .guard(injected.map_err(|error| Error(format!("unexpected output of `keyrum fault {words}`: {error}")))?))
     }
 
-    fn guard(&self, Injected { number, warning }: Injected, target: Target) -> FaultGuard<'_> {
-        match warning {
-            Some(warning) => self.pending_warnings.lock().insert(number, warning),
-            None => self.pending_warnings.lock().remove(&number),
-        };
-        let mut counts = self.latest_guards.counts();
-        let count = counts.entry(number).or_default();
-        *count += 1;
-        FaultGuard { cluster: self, number, position: *count, target: Some(target) }
-    }
-
-    /// Prints the pending warning of a fault that is about to end, or those of all faults, unless it has had an effect.
-    pub(crate) fn warn_about_unmatched(&self, ending: Option<u64>) {
-        let is_ending = |number: &u64, _: &mut String| ending.is_none_or(|ending| ending == *number);
-        let warnings: Vec<_> = self.pending_warnings.lock().extract_if(.., is_ending).collect();
-        for (number, warning) in warnings {
-            // A cluster that does not respond fails the caller's own request.
-            let mut parts = self.faults().unwrap_or_default();
-            parts.retain(|part| part.number == number);
-            if let Some(ActiveFault { description, .. }) = parts.first()
-                && parts.iter().all(|part| part.effect_count == 0)
-            {
-                warn(&format!("fault {number} ({description}) has affected no request: {warning}"));
-            }
-        }
+    fn guard(&self, injected: Injected) -> FaultGuard<'_> {
+        FaultGuard { cluster: self, number: injected.number.unwrap_or(0), target: Some(injected) }
     }
 
     /// Returns the active faults, with one entry for each place where a fault is active. Killed and paused nodes are

@@ -32,11 +32,11 @@ mod decision;
 mod explorer;
 mod facts;
 mod failover;
+mod failure;
 mod faults;
 mod http;
 mod process;
-mod report;
-mod review;
+mod protocol;
 mod role;
 mod workload;
 

@@ -1,16 +1,23 @@
 //! A role whose credentials stay valid across resets of the cluster.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
+
+use serde::Deserialize;
 
 use crate::commands::Commands;
 use crate::{Cluster, Error, Session};
 
 const LASTING: &[&str] = &["--survive-reset"];
 
-/// The variables for the services that another emulator may provide.
-const OTHER_ENDPOINT_VARIABLES: [&str; 3] =
-    ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_IAM", "AWS_ENDPOINT_URL_RESOURCE_GROUPS_TAGGING_API"];
+/// The groups of variables in the output of `keyrum env --offline` that a child needs.
+#[derive(Deserialize)]
+struct Variables {
+    endpoints: BTreeMap<String, String>,
+    settings: BTreeMap<String, String>,
+    proxy: BTreeMap<String, String>,
+}
 
 /// The role that an application runs as. It does not borrow the cluster, so an SDK's credentials provider can own it.
 #[derive(Debug, Clone)]
@@ -47,27 +54,20 @@ impl Role {
     /// than KMS and STS keep the endpoint of another emulator.
     pub fn apply_to(&self, child: &mut std::process::Command) -> Result<(), Error> {
         let session = self.session()?;
-        let value_of = |name: &str| match child.get_envs().find(|(own, _)| *own == name) {
-            Some((_, value)) => value.map(ToOwned::to_owned),
-            None => std::env::var_os(name),
-        };
-        // The endpoint that `keyrum env` has set is not another emulator's.
-        let outer = value_of("KEYRUM_ENDPOINT");
-        let is_elsewhere = |name| value_of(name).is_some_and(|url| !url.is_empty() && Some(url) != outer);
-        let is_free = |name| !is_elsewhere(name) && !is_elsewhere("AWS_ENDPOINT_URL");
-        let others = Vec::from_iter(OTHER_ENDPOINT_VARIABLES.into_iter().filter(|name| is_free(*name)));
+        // Some SDKs prefer these variables to the session's.
+        child.env_remove("AWS_SECURITY_TOKEN").env_remove("AWS_PROFILE").env_remove("AWS_DEFAULT_PROFILE");
+
+        // The child's PATH need not lead to `keyrum`. The Region affects only variables that are not used here.
+        let changes = child.get_envs().filter(|(name, _)| *name != "PATH");
+        let output = self.commands.run_with(&["env", "--offline", &self.endpoint, "--region=us-east-1"], changes)?;
+        let Variables { endpoints, settings, proxy } = serde_json::from_str(&output)
+            .map_err(|error| Error(format!("unexpected output of `keyrum env`: {error}")))?;
 
         child
-            .envs(others.into_iter().map(|name| (name, &self.endpoint)))
-            .env("AWS_ENDPOINT_URL_KMS", &self.endpoint)
-            .env("AWS_ENDPOINT_URL_STS", &self.endpoint)
-            .env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "false")
+            .envs(endpoints.into_iter().chain(settings).chain(proxy))
             .env("AWS_ACCESS_KEY_ID", session.access_key_id)
             .env("AWS_SECRET_ACCESS_KEY", session.secret_access_key)
-            .env("AWS_SESSION_TOKEN", session.session_token)
-            // Some SDKs prefer these variables to the ones above.
-            .env_remove("AWS_SECURITY_TOKEN")
-            .env_remove("AWS_PROFILE");
+            .env("AWS_SESSION_TOKEN", session.session_token);
         Ok(())
     }
 }
@@ -80,7 +80,7 @@ impl Cluster {
         let created = self.commands.create_session(role, source_arn, LASTING)?;
         Ok(Role {
             commands: self.commands.clone(),
-            endpoint: format!("{}{}", self.endpoint(), created.endpoint_path),
+            endpoint: format!("{}{}", self.facts().endpoint, created.endpoint_path),
             name: role.to_owned(),
             source_arn: source_arn.map(str::to_owned),
             latest: Arc::new(Mutex::new(Some((generation, created.credentials)))),

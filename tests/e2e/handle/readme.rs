@@ -17,8 +17,8 @@ async fn round_trip(cluster: &keyrum::Cluster, kms: aws_sdk_kms::Client) -> Resu
     let key = kms.create_key().send().await?.key_metadata.unwrap().key_id;
     setup.clear()?;
     let encrypt = kms.encrypt().key_id(key).plaintext(Blob::new("hello"));
-    let ciphertext = encrypt.send().await?.ciphertext_blob.unwrap();
-    let decrypted = kms.decrypt().ciphertext_blob(ciphertext).send().await?;
+    let ciphertext = cluster.must(encrypt.send().await).ciphertext_blob.unwrap();
+    let decrypted = cluster.must(kms.decrypt().ciphertext_blob(ciphertext).send().await);
     assert_eq!(decrypted.plaintext, Some(Blob::new("hello")));
     Ok(())
 }

@@ -80,9 +80,9 @@ async fn the_explorer_sees_all_calls_except_set_up_calls() {
     assert_eq!(code, Some(3), "expected nothing to explore: {output}");
 }
 
-/// Catches a warning about an alias that is created after its fault, and a misspelled alias without a warning.
+/// Catches a notice about an alias that is created after its fault, and a misspelled alias without a notice.
 #[tokio::test]
-async fn a_fault_warns_when_it_ends() {
+async fn a_misspelled_alias_gets_a_notice() {
     if env::var_os(CHILD_ENV_VAR).is_some() {
         let cluster = super::cluster_builder().strict(false).start().unwrap();
         for alias in ["alias/later", "alias/typo"] {
@@ -95,28 +95,57 @@ async fn a_fault_warns_when_it_ends() {
         kms.describe_key().key_id("alias/later").send().await.unwrap_err();
         return;
     }
-    let (code, output) = run_child(Command::new("env"), "subprocess::a_fault_warns_when_it_ends");
+    let (code, output) = run_child(Command::new("env"), "subprocess::a_misspelled_alias_gets_a_notice");
     assert!(code == Some(0) && output.contains("alias/typo") && !output.contains("alias/later"), "{output}");
 }
 
-/// Catches a fault that affected nothing and goes unreported at a reset or at the end, and a cluster that lets
-/// its test pass by default.
+/// Catches a fault that affected nothing and goes unreported because of a reset, and a cluster that lets its test pass by
+/// default.
 #[test]
 fn an_idle_fault_is_reported_and_fails_a_strict_test() {
     if env::var_os(CHILD_ENV_VAR).is_some() {
         let cluster = super::cluster_builder().start().unwrap();
         drop(cluster.lag(FIRST_REGION).unwrap());
-        println!("reset: {}", cluster.reset().is_ok());
+        cluster.reset().unwrap();
         cluster.answer(Answer::with("reset")).unwrap();
         return;
     }
-    for (strict, expected_code, reset) in [("0", 0, "keyrum: handle::"), ("", 101, "reset: false")] {
+    for (strict, expected_code, text) in
+        [("0", 0, "fails_a_strict_test:\nkeyrum: fault 1"), ("", 101, "use `.strict(false)`")]
+    {
         let mut parent = Command::new("env");
         parent.env("KEYRUM_STRICT", strict);
         let (code, output) = run_child(parent, "subprocess::an_idle_fault_is_reported_and_fails_a_strict_test");
 
         let notices = output.matches("affected nothing").count();
-        assert!(code == Some(expected_code) && output.contains(reset), "{output}");
-        assert_eq!(notices, if strict == "0" { 2 } else { 1 }, "{output}");
+        assert!(code == Some(expected_code) && output.contains(text), "{output}");
+        assert_eq!(notices, 2, "{output}");
     }
+}
+
+/// Catches a panic or a returned error that the explorer passes without evidence, and evidence that it does not get.
+#[tokio::test]
+async fn only_must_and_may_fail_make_a_failure_safe() -> Result<(), Box<dyn std::error::Error>> {
+    const STYLE_VARIABLE: &str = "CLUSTER_TEST_STYLE";
+    if env::var_os(CHILD_ENV_VAR).is_some() {
+        let cluster = super::cluster_builder().start()?;
+        let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
+        let result = kms.list_keys().send().await;
+        match env::var(STYLE_VARIABLE)?.as_str() {
+            "must" => drop(cluster.must(result)),
+            "may_fail" => cluster.may_fail(|| assert!(result.is_ok())),
+            "no cause" => drop(cluster.must(result.map_err(|_| "the card number is stored in plain text"))),
+            "unwrap" => drop(result.unwrap()),
+            _ => drop(result?),
+        }
+        return Ok(());
+    }
+
+    for (style, expected_code) in [("must", 0), ("may_fail", 0), ("no cause", 3), ("unwrap", 3), ("return", 3)] {
+        let mut explorer = Command::new(keyrum_tests::keyrum());
+        explorer.args(["lab", "explore", "--fault=outage,outage-refused", "--"]).env(STYLE_VARIABLE, style);
+        let (code, output) = run_child(explorer, "subprocess::only_must_and_may_fail_make_a_failure_safe");
+        assert_eq!(code, Some(expected_code), "{style}: {output}");
+    }
+    Ok(())
 }
