@@ -38,6 +38,7 @@ async fn key_count(cluster: &ControlledCluster) -> usize {
 async fn check_start_states(mode: RunMode) {
     let cluster = ControlledCluster::start(mode).await;
     cluster.call_until_ok("CreateKey", &json!({})).await;
+    let saved_keys = key_count(&cluster).await;
     let snapshot = post(&cluster, "snapshots", json!({})).await["snapshot"].take();
     for (body, status) in
         [(json!({ "from": "ab12" }), 404), (json!({ "role": "none" }), 409), (json!({ "nam": "a" }), 400)]
@@ -45,7 +46,7 @@ async fn check_start_states(mode: RunMode) {
         assert_eq!(send(&cluster, "test/begin", body.clone()).await.0, status, "{body}");
     }
 
-    for (from, keys) in [(snapshot, 1), (json!("current"), 1), (Value::Null, 0)] {
+    for (from, keys) in [(snapshot, saved_keys), (json!("current"), saved_keys), (Value::Null, 0)] {
         let test = begin(&cluster, json!({ "name": "outer", "from": from, "language": "go" })).await;
         assert_eq!(key_count(&cluster).await, keys, "{from}");
 

@@ -22,7 +22,7 @@ async fn a_node_or_a_region_is_cut_from_another_region() {
     fault(&cluster, &["heal"]).await;
 
     let printed = fault(&cluster, &["cut", FIRST_REGION, SECOND_REGION]).await;
-    let expected = format!("fault 1: {FIRST_REGION}: {description} ");
+    let expected = format!("fault 2: {FIRST_REGION}: {description} ");
     assert!(printed.starts_with(&expected), "{printed}");
     match classify_error(replicate().send().await.unwrap_err()) {
         SdkFailure::Service(code, _) => assert_eq!(code, "DependencyTimeoutException"),
