@@ -304,7 +304,8 @@ impl Injection<'_> {
         InjectedFault { number, kind, nodes: BTreeSet::new(), description, idle_reason, void_option: None }
     }
 
-    /// Enters a fault that has a number in the supervisor's ledger, and returns the result of its injection.
+    /// Reserves an injected fault's number, enters the fault in the supervisor's ledger, and returns the result of its
+    /// injection. A rejected fault thus uses up no number.
     async fn record(&self, fault: InjectedFault) -> InjectionResult {
         let result = InjectionResult {
             number: Some(fault.number),
@@ -314,6 +315,7 @@ impl Injection<'_> {
         };
 
         // Standalone nodes have no supervisor.
+        let _ = self.injector.reserve(fault.number).await;
         let _ = self.injector.cluster.request(Request::Ledger { request: LedgerRequest::Add(fault) }).await;
         result
     }

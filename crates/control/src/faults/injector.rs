@@ -72,7 +72,7 @@ impl FaultInjector {
         self.nodes.keys().cloned().zip(cleared).collect()
     }
 
-    /// Reserves an unused number for a fault with these parts, and returns it.
+    /// Returns an unused number for a fault with these parts.
     ///
     /// Fails unless all target nodes respond, because a paused node would apply the fault unexpectedly when it resumes.
     pub async fn allocate_number(&self, parts: &[(NodeName, Fault)]) -> Result<u64, FaultError> {
@@ -107,16 +107,14 @@ impl FaultInjector {
 
         // Reserving 0 reads the greatest reserved number. It also announces the fault to the supervisor.
         let greatest_reserved = self.reserve(0).await?;
-        let number = greatest_active.max(greatest_reserved) + 1;
-        self.reserve(number).await?;
-        Ok(number)
+        Ok(greatest_active.max(greatest_reserved) + 1)
     }
 
     /// Reserves all fault numbers up to and including `number`, and returns the greatest reserved number.
     ///
     /// Reserved numbers are never reused, even after a reset, so a test that clears its fault by number cannot clear a
     /// later, unrelated fault. Without a supervisor nothing is reserved, and the result is 0.
-    async fn reserve(&self, number: u64) -> Result<u64, FaultError> {
+    pub(super) async fn reserve(&self, number: u64) -> Result<u64, FaultError> {
         if !self.cluster.has_reachable_supervisor() {
             return Ok(0);
         }

@@ -132,7 +132,7 @@ impl Request {
     pub(super) fn precedes_fault(&self) -> bool {
         matches!(
             self,
-            Self::Kill { .. } | Self::Pause { .. } | Self::ApiFaults { request: ApiFaultRequest::Reserve(_) }
+            Self::Kill { .. } | Self::Pause { .. } | Self::ApiFaults { request: ApiFaultRequest::Reserve(0) }
         )
     }
 }
