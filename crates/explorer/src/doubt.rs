@@ -4,7 +4,7 @@ use keyrum_control::test_protocol::Language;
 use keyrum_server::ApiAction;
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
-use crate::evidence::FailedAssertion;
+use crate::reported_error::FailedAssertion;
 
 /// The evidence that an unclear run lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub(crate) enum Reason {
     NoError,
     /// The error that failed the test has no cause from an AWS client. It may be an assertion.
     NoCause,
+    /// The same while a call was still waiting for its response, as when the runner's own time limit ends the test.
+    StillWaiting,
     /// A comparison has failed.
     Comparison,
     /// An AWS client's error has failed the test, but the fault did not inject it.
@@ -84,7 +86,12 @@ impl Doubt {
             Reason::PlainCommand => "The command failed, and its exit status does not say why.".to_owned(),
             Reason::Timeout => "The test exceeded --timeout in an outage, so it could not look for harm.".to_owned(),
             Reason::NoError => "The test or its runner failed without reporting an error.".to_owned(),
-            Reason::NoCause => "The test failed with an error that has no link to the KMS error.".to_owned(),
+            Reason::NoCause => {
+                "The test failed with an assertion, which may have found harm, or with an error that has no link to \
+                 the KMS error."
+                    .to_owned()
+            }
+            Reason::StillWaiting => "The test failed while its client was still waiting for KMS.".to_owned(),
             Reason::Comparison => "An assertion failed, which has found harm or only expects success.".to_owned(),
             Reason::OtherError => "The test failed with an AWS error that the fault did not inject.".to_owned(),
             Reason::UncheckedStatus => "The test got an error status, and nothing has looked for harm.".to_owned(),
@@ -116,6 +123,10 @@ impl Doubt {
             Reason::NoCause => format!(
                 "Keep the cause of the application's error, with {keep_cause}. Put code that only expects success in \
                  {may_fail}."
+            ),
+            Reason::StillWaiting => format!(
+                "Give the client a timeout that ends all of its attempts before the test's time limit. Put code that has \
+                 its own deadline in {may_fail}."
             ),
             Reason::Comparison | Reason::OtherError => format!("If it only expects success, put it in {may_fail}."),
             Reason::UncheckedStatus => format!("State what must hold when KMS fails, with {invariant}."),

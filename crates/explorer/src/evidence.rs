@@ -8,10 +8,10 @@
 //! The command can be in any language, so this module guesses from the usual formats of stack traces and test runners.
 
 use keyrum_lab::experiment::OutputLine;
-use serde::Serialize;
 
 use crate::identity::ObservedCall;
 use crate::observations::RunObservations;
+use crate::reported_error::FailedAssertion;
 use crate::session::CommandRun;
 
 /// The maximum number of characters shown of each output line.
@@ -40,15 +40,6 @@ const LIBRARY_PATHS: [&str; 10] = [
 
 /// The extensions of source files in stack traces.
 const EXTENSIONS: [&str; 9] = ["py", "js", "mjs", "cjs", "ts", "rs", "go", "rb", "sh"];
-
-/// The assertion or other statement at which a test or a command has failed.
-#[derive(Debug, Clone, Serialize)]
-pub(crate) struct FailedAssertion {
-    /// The statement's `FILE:LINE`.
-    pub(crate) location: Option<String>,
-    /// The statement and its error message.
-    pub(crate) output: Vec<String>,
-}
 
 /// Returns where a run has failed, with up to `lines_max` lines of its output. This only helps the user to find the
 /// failure, and never affects a verdict.

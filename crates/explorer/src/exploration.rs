@@ -19,8 +19,8 @@ use keyrum_lab::formatting::{count, list};
 use serde::Serialize;
 
 use crate::doubt::{Doubt, Reason};
-use crate::evidence::FailedAssertion;
 use crate::fault::Fault;
+use crate::reported_error::FailedAssertion;
 use crate::usual_output::without_times_and_ids;
 
 /// The result of one case, which is one fault injected at one call. A case that fails is repeated in a *confirming
@@ -43,7 +43,7 @@ pub(crate) enum Verdict {
     /// The command failed under a fault that it need not survive, such as a disabled key. There is evidence that the
     /// failure was safe, and no sign of harm.
     FailedSafely,
-    /// The same in a Region's outage. It includes a hang, if `--must-fail-over` does not require a success.
+    /// The command failed safely or hung in a Region's outage, which `--must-fail-over` does not require it to survive.
     NoFailover,
     /// The command failed in one run, but not in the confirming run.
     Flaky,

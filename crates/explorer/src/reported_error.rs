@@ -10,15 +10,24 @@ use std::time::Duration;
 
 use keyrum_control::test_protocol::{ErrorKind, ErrorRequest};
 use keyrum_types::escape_for_terminal;
+use serde::Serialize;
 use serde_json::Value;
 
-use crate::evidence::FailedAssertion;
 use crate::observations::{RequestError, RunObservations, Source};
 
 /// The most lines of an error's message that a report shows.
 const MESSAGE_LINES_MAX: usize = 20;
 /// The most characters of each such line.
 const LINE_CHARACTERS_MAX: usize = 1000;
+
+/// The assertion or other statement at which a test or a command has failed.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct FailedAssertion {
+    /// The statement's `FILE:LINE`.
+    pub(crate) location: Option<String>,
+    /// The statement and its error message.
+    pub(crate) output: Vec<String>,
+}
 
 /// A failed request in an error's chain of causes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,6 +48,8 @@ pub(crate) struct ReportedError {
     pub(crate) links: Vec<Link>,
     /// Whether the chain has any AWS client's error, even one that the explorer has not seen.
     pub(crate) has_client_error: bool,
+    /// Whether the test's client was still waiting for a response that the explorer held back.
+    pub(crate) is_client_waiting: bool,
     is_cleanup: bool,
     /// The operands of a failed `==` or `in`.
     pub(crate) compared: Vec<Value>,
@@ -71,12 +82,14 @@ impl ReportedError {
             links.extend(unanswered_link(request.kind, observations, calls_before));
         }
 
+        let first_call = observations.tests.all().last().map_or(0, |test| test.calls.start);
         Self {
             kind: request.kind,
             raised_at,
             calls_before,
             links,
             has_client_error: request.unanswered || !request.request_ids.is_empty(),
+            is_client_waiting: (first_call..calls_before).any(|position| observations.is_held(position)),
             is_cleanup: request.cleanup,
             compared: request.compared,
             texts,

@@ -295,6 +295,23 @@ fn a_reported_failure_is_safe_only_with_a_link_to_the_fault() {
     }
 }
 
+/// Catches an outage of a forwarded service whose error has no request ID, or is not linked to the fault.
+#[tokio::test]
+async fn the_error_of_a_forwarded_service_is_linked_to_the_outage() {
+    // The script calls S3 only in the outage, so no request reaches this listener.
+    let upstream = keyrum_runtime::World::real().network.listen("127.0.0.1:0").await.unwrap();
+    let forward = format!("--forward=http://{}", upstream.local_addr().unwrap());
+    let script = r#"
+s3() { post "Authorization: AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0" ''; }
+begin
+kms ListKeys {} >/dev/null || { echo WARNING: no keys; out=$(s3); fail "$(facts)"; exit 1; }
+pass"#;
+    let flags = [&forward, "--fault=outage,outage-refused", "--check=true"];
+    let exploration = explore_with_key(&flags, &format!("{PACKAGE}{script}"));
+    let verdicts = ["outage", "outage-refused"].map(|fault| exploration.verdict(0, fault));
+    assert_eq!(verdicts, ["no-failover"; 2], "{}", exploration.text);
+}
+
 /// Catches a test's retry that hides its failure, and a set-up phase whose calls get faults.
 #[test]
 fn a_retried_test_hides_no_finding() {

@@ -10,7 +10,7 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_endpoint::forward::Upstream;
 use keyrum_runtime::{BoxFuture, lock};
-use keyrum_server::http::{Breakage, Destination, Forwarder, RelayedBody, RequestBody, RequestUid};
+use keyrum_server::http::{Breakage, Destination, Forwarder, REQUEST_ID, RelayedBody, RequestBody, RequestUid};
 
 use super::CurrentRun;
 
@@ -40,8 +40,11 @@ impl Forwarder for ClusterForwarder {
             let interceptor = self.current.as_ref().and_then(|current| lock(&current.interceptor).upgrade());
             if let Some(interceptor) = interceptor
                 && let Some(faults) = interceptor.forwarded_faults(&parts)
-                && let Some(failure) = self.cluster.outage_response(&faults, &parts, &mut body, id).await
+                && let Some(mut failure) = self.cluster.outage_response(&faults, &parts, &mut body, id).await
             {
+                // The server adds no headers to a forwarder's response, and SDKs ignore the ID in an S3 error's body.
+                let header = id.to_string().parse().expect("a request ID is a valid header value");
+                failure.headers_mut().insert(REQUEST_ID, header);
                 interceptor.record_forwarded_failure(&failure, id);
                 return Err(failure);
             }

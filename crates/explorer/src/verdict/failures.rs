@@ -133,10 +133,12 @@ fn check_failure(
     }
     Err(if failure.has_client_error {
         Reason::OtherError
-    } else if failure.compared.is_empty() {
-        Reason::NoCause
-    } else {
+    } else if !failure.compared.is_empty() {
         Reason::Comparison
+    } else if failure.is_client_waiting {
+        Reason::StillWaiting
+    } else {
+        Reason::NoCause
     })
 }
 

@@ -416,7 +416,7 @@ fn every_verdict_and_cause_has_a_row() {
     );
     assert_all_occur!(
         judgments.iter().filter_map(|judgment| Some(judgment.doubt.as_ref()?.reason)),
-        Reason: PlainCommand Timeout NoError NoCause Comparison OtherError UncheckedStatus Swallowed LateInvariant
-            CaughtWithoutCause
+        Reason: PlainCommand Timeout NoError NoCause StillWaiting Comparison OtherError UncheckedStatus Swallowed
+            LateInvariant CaughtWithoutCause
     );
 }
