@@ -25,11 +25,4 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
     }
     assert.doesNotMatch(output, /keyrum is ready/);
   });
-
-  // Catches a report that is fetched although the test has passed.
-  test(`under ${name}, a passing test makes no further request`, async () => {
-    const { status, output } = await run(process.execPath, args, { CAUSES: 'pass' });
-    assert.equal(status, 0, output);
-    assert.deepEqual(new Set(output.match(/(?<=<request )[\w/]+/g)), new Set(['test/begin', 'test/end']));
-  });
 }

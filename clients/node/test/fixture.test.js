@@ -36,6 +36,13 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
     assert.match(failed.output, /keyrum faults:\n.*lag.*\n.*eu-west-1.*\(active when the test failed\)/);
   });
 
+  // Catches a report that is fetched although the test has passed.
+  test(`under ${name}, a passing test makes no further request`, async () => {
+    const { status, output } = await run(process.execPath, args, { CAUSES: 'pass' });
+    assert.equal(status, 0, output);
+    assert.deepEqual(new Set(output.match(/(?<=<request )[\w/]+/g)), new Set(['test/begin', 'test/end']));
+  });
+
   test(`${name} tests keep their module's clients on the current cluster and role`, async (context) => {
     const AWS_CONFIG_FILE = path.join(temporaryDirectory(context), 'config');
     fs.writeFileSync(AWS_CONFIG_FILE, CONFIG);
