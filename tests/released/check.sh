@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-latest=12cd9475
+latest=09d930b8
 export CORRECTED=$PWD/tests/released/corrected.txt
 
 # Checks the release in this directory, and prints the output in one piece.

@@ -33,7 +33,7 @@ TOOLS = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "c
 PYTHON = TOOLS / "python/.venv/bin/python"
 NODE_MODULES = TOOLS / "node/node_modules"
 
-RELEASE, RELEASE_COMMIT = "1.10.0", "12cd9475"
+RELEASE, RELEASE_COMMIT = "2.0.0", "09d930b8"
 # Ends a command that hangs.
 COMMAND_SECONDS_MAX = 600
 # The explorer tries only this fault, because each of its cases starts the test runner again.
@@ -51,7 +51,7 @@ NODE_FRAMES = {
     "Use a cluster in a test file": None,
     "Control faults and propagation": "faults.js.txt",
     "Assert that keys survive the loss of a Region": "failover.js.txt",
-    "Find the failures that break a test": "explored.js.txt",
+    "Find the failures that break a test": None,
 }
 RUST_FRAMES: dict[str, str | None] = {
     "Start a cluster": "start.rs.txt",
@@ -60,6 +60,8 @@ RUST_FRAMES: dict[str, str | None] = {
     "Assert that keys survive the loss of a Region": "failover.rs.txt",
     "Find the failures that break a test": "explored.rs.txt",
 }
+# The changelog's upgrade step for an explored Rust test, which hands its KMS errors to `must` instead of returning them.
+RETURNED_ERROR = re.compile(r"(let (?:ciphertext|decrypted) = )(.*\.send\(\)\.await)\?")
 # The crates that the Rust examples and their frames use.
 RUST_LIBRARIES = ["aws_sdk_kms", "aws_smithy_http_client", "keyrum", "tokio"]
 
@@ -184,7 +186,7 @@ def rust_library_flags() -> list[str]:
 
 def check_rust(readme: str, project: Path, binary: str) -> int:
     """Run the examples of the Rust README, and explore the one about failures. Return the number of sections."""
-    files = framed_examples(readme, "rust", RUST_FRAMES)
+    files = framed_examples(RETURNED_ERROR.sub(r"\1cluster.must(\2)", readme), "rust", RUST_FRAMES)
     (project / "examples.rs").write_text("\n".join([(FRAMES / "prelude.rs.txt").read_text(), *files.values()]))
 
     run(["rustc", "--edition=2024", *rust_library_flags(), "--test", "examples.rs"], project, {})
