@@ -36,22 +36,19 @@ function useCluster(options) {
     const { block } = register((hook) => test.after(hook), async () => void running.delete(test));
     if (block?.expectFailure) inverted.add(test);
     // A test that skips itself runs no `afterEach` hooks.
-    test.after(() => endTest(test));
-    watchSkip(test);
-    test.after(() => (ranAfterEach.has(test) ? undefined : reviewTest(test, outcomeOf(test))));
+    watch(test, 'skip', skipped);
+    watch(test, 'todo', inverted);
+    test.after(() => (ranAfterEach.has(test) ? undefined : endTest(test, skipped.has(test))));
     if (parents.length > 0) return isConcurrent ? 'concurrent-subtest' : 'subtest';
     return isConcurrent ? 'concurrent' : 'alone';
   };
-  const { cluster, endTest, printReport, reviewTest } = fixture(options, surroundingHooks(), classify, describeTest);
+  const { cluster, endBody, endTest } = fixture(options, surroundingHooks(), classify, describeTest);
 
   const { block, entry } = register(afterEach, async (test) => {
     ranAfterEach.add(test);
     // An error skips the remaining hooks, so this one follows those of the test.
-    test.after(() => reviewTest(test, outcomeOf(test)));
-    // The runner records the error of an invariant only after this hook.
-    const violations = await endTest(test).then(() => [], (/** @type {unknown} */ error) => [error]);
-    if ((test.error || violations.length > 0) && !inverted.has(test)) await printReport(test, violations);
-    if (violations.length > 0) throw violations[0];
+    test.after(() => endTest(test, skipped.has(test)));
+    await endBody(test);
   });
   if (block) moveToStart(block.hooks.afterEach, entry);
   return cluster;
@@ -161,27 +158,31 @@ function runLast(block, entry, hook) {
   };
 }
 
-/** @param {any} test */
-function watchSkip(test) {
-  const { skip } = test;
-  test.skip = (/** @type {string | undefined} */ message) => {
-    skipped.add(test);
-    skip.call(test, message);
+/**
+ * Adds a test to a set when it calls a method of its context.
+ * @param {any} test
+ * @param {'skip' | 'todo'} name
+ * @param {WeakSet<object>} callers
+ */
+function watch(test, name, callers) {
+  const method = test[name];
+  test[name] = (/** @type {string | undefined} */ message) => {
+    callers.add(test);
+    method.call(test, message);
   };
-}
-
-/** @param {any} test */
-function outcomeOf(test) {
-  if (skipped.has(test)) return 'skipped';
-  if (inverted.has(test)) return 'inverted';
-  return test.error ? 'failed' : 'passed';
 }
 
 /** @param {any} test */
 function describeTest(test) {
   // The runner wraps each error. A failed subtest has been reported on its own.
   const errors = () => (test.error && test.error.failureType !== 'subtestsFailed' ? [test.error.cause] : []);
-  return { name: test.fullName, errors, isInverted: inverted.has(test) };
+  return {
+    name: test.fullName,
+    errors,
+    get isInverted() {
+      return inverted.has(test);
+    },
+  };
 }
 
 exports.useCluster = useCluster;

@@ -36,6 +36,13 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
     assert.match(failed.output, /keyrum faults:\n.*lag.*\n.*eu-west-1.*\(active when the test failed\)/);
   });
 
+  // Catches a report that is fetched although the test has passed.
+  test(`under ${name}, a passing test makes no further request`, async () => {
+    const { status, output } = await run(process.execPath, args, { CAUSES: 'pass' });
+    assert.equal(status, 0, output);
+    assert.deepEqual(new Set(output.match(/(?<=<request )[\w/]+/g)), new Set(['test/begin', 'test/end']));
+  });
+
   test(`${name} tests keep their module's clients on the current cluster and role`, async (context) => {
     const AWS_CONFIG_FILE = path.join(temporaryDirectory(context), 'config');
     fs.writeFileSync(AWS_CONFIG_FILE, CONFIG);
@@ -57,10 +64,12 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
     }
     if (name === 'Vitest') assert.match(started.output, /a file's fixture reached the cluster/);
 
-    const failed = await run(process.execPath, args, { HOOKS: '1', KEYRUM_REGIONS: 'nowhere' });
-    assert.equal(failed.status, 1, failed.output);
-    assert.match(failed.output, /later afterAll reached nothing/);
-    assert.doesNotMatch(failed.output, /reached (?!nothing)/);
+    for (const [variable, value] of Object.entries({ KEYRUM_REGIONS: 'nowhere', KEYRUM_BIN: 'missing' })) {
+      const failed = await run(process.execPath, args, { HOOKS: '1', [variable]: value });
+      assert.equal(failed.status, 1, failed.output);
+      assert.match(failed.output, /later afterAll reached nothing/);
+      assert.doesNotMatch(failed.output, /reached (?!nothing)/);
+    }
   });
 
   // Catches a request, a child or a real secret that reaches AWS, and a notice that an expected failure hides.
@@ -82,7 +91,7 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
   });
 
   // Catches a notice that is lost in a reset, has the wrong test's name, or fails a test that is not strict.
-  test(`${name} tests get their notices in a summary, or fail for them`, async () => {
+  test(`${name} tests print their notices, or fail for them`, async () => {
     const { status, output } = await run(process.execPath, args, { NOTICES: '1', KEYRUM_STRICT: '0' });
     assert.equal(status, 0, output);
     const named = [...output.matchAll(/keyrum: (.*?): (fault|a client)/g)].map((match) => match[1]);
@@ -162,7 +171,7 @@ test('in a shared process, Vitest guards exactly the files that import the fixtu
   }
 });
 
-// Catches a reset before a subtest, which deletes the keys of its parent.
+// Catches a reset before a subtest, which deletes the keys of its parent, and a test that is never ended.
 test("a subtest shares its parent's state", async () => {
   const { status, output } = await run(process.execPath, ['test/frameworks/subtests.js']);
   assert.equal(status, 0, output);

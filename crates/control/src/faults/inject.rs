@@ -5,10 +5,6 @@
 //! later clears the fault. The supervisor, which runs the nodes, executes kills, pauses and file corruption.
 //!
 //! An `outage` is two faults with one number: an API fault at the endpoint, and a partition on the Region's nodes.
-//!
-//! Tests often inject an `outage`, `lag` or `hold` fault for one block of code, and clear it by number at the end. The
-//! endpoint therefore reserves the numbers of these faults. If such a number could be reused after a reset of the
-//! cluster, the test could clear an unrelated fault.
 
 use std::collections::BTreeSet;
 
@@ -232,7 +228,6 @@ impl Injection<'_> {
         parts.retain(|(node, _)| running.contains(node));
 
         let number = self.injector.allocate_number(&parts).await?;
-        self.injector.reserve(number).await?;
         let kind = if fault == Fault::Lag { LedgerKind::Lag } else { LedgerKind::Nodes };
         let mut injected = self.describe_fault(number, kind, self.describe(&all_parts));
         injected.nodes = nodes_of(&parts);
@@ -309,7 +304,8 @@ impl Injection<'_> {
         InjectedFault { number, kind, nodes: BTreeSet::new(), description, idle_reason, void_option: None }
     }
 
-    /// Enters a fault that has a number in the supervisor's ledger, and returns the result of its injection.
+    /// Reserves an injected fault's number, enters the fault in the supervisor's ledger, and returns the result of its
+    /// injection. A rejected fault thus uses up no number.
     async fn record(&self, fault: InjectedFault) -> InjectionResult {
         let result = InjectionResult {
             number: Some(fault.number),
@@ -319,6 +315,7 @@ impl Injection<'_> {
         };
 
         // Standalone nodes have no supervisor.
+        let _ = self.injector.reserve(fault.number).await;
         let _ = self.injector.cluster.request(Request::Ledger { request: LedgerRequest::Add(fault) }).await;
         result
     }

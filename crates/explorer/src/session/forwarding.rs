@@ -10,7 +10,7 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_endpoint::forward::Upstream;
 use keyrum_runtime::{BoxFuture, lock};
-use keyrum_server::http::{Breakage, Destination, Forwarder, RelayedBody, RequestBody, RequestUid};
+use keyrum_server::http::{Breakage, Destination, Forwarder, REQUEST_ID, RelayedBody, RequestBody, RequestUid};
 
 use super::CurrentRun;
 
@@ -38,9 +38,14 @@ impl Forwarder for ClusterForwarder {
     ) -> BoxFuture<'_, Result<Response<RelayedBody>, Response<Full<Bytes>>>> {
         Box::pin(async move {
             let interceptor = self.current.as_ref().and_then(|current| lock(&current.interceptor).upgrade());
-            if let Some(faults) = interceptor.and_then(|interceptor| interceptor.forwarded_faults(&parts))
-                && let Some(failure) = self.cluster.outage_response(&faults, &parts, &mut body, id).await
+            if let Some(interceptor) = interceptor
+                && let Some(faults) = interceptor.forwarded_faults(&parts)
+                && let Some(mut failure) = self.cluster.outage_response(&faults, &parts, &mut body, id).await
             {
+                // The server adds no headers to a forwarder's response, and SDKs ignore the ID in an S3 error's body.
+                let header = id.to_string().parse().expect("a request ID is a valid header value");
+                failure.headers_mut().insert(REQUEST_ID, header);
+                interceptor.record_forwarded_failure(&failure, id);
                 return Err(failure);
             }
 
