@@ -195,7 +195,7 @@ async fn an_absent_managed_key_gets_the_real_verdict() {
         for (question, status, part) in [
             ("eve DescribeKey alias/aws/s3", 1, "policy none of user eve"),
             ("eve Encrypt alias/aws/s3 --via-service s3", 1, "policy none of user eve"),
-            ("000000000000 Encrypt alias/aws/s3", 1, "AWS managed key"),
+            ("000000000000 Encrypt alias/aws/s3", 1, "requires kms:ViaService"),
             ("000000000000 Encrypt alias/aws/s3 --via-service s3", 0, "key policy"),
         ] {
             expect(

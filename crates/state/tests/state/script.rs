@@ -152,12 +152,13 @@ impl<'a> Line<'a> {
         grant_id(self.words[index][1..].parse().unwrap())
     }
 
-    /// Parses the option `name` as a grant principal: an account number for that account's root, a service name, or the
-    /// name of a user of account 1.
+    /// Parses the option `name` as a grant principal: an account number for that account's root, an ARN, a service name,
+    /// or the name of a user of account 1.
     fn principal(&self, name: &str) -> Option<GrantPrincipal> {
         let text = self.option(name)?;
         Some(match text.parse::<u64>() {
             Ok(number) => GrantPrincipal::Aws(caller(number).arn),
+            Err(_) if text.starts_with("arn:") => GrantPrincipal::Aws(text.to_owned()),
             Err(_) if text.contains('.') => GrantPrincipal::Service(text.to_owned()),
             Err(_) => GrantPrincipal::Aws(format!("arn:aws:iam::000000000001:user/{text}")),
         })
