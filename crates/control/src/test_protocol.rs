@@ -97,6 +97,10 @@ pub enum Language {
     JavaScript,
     /// Rust.
     Rust,
+    /// Go.
+    Go,
+    /// Java, or another language that JUnit runs.
+    Java,
     /// A language for which Keyrum has no package.
     #[default]
     #[serde(other)]

@@ -70,6 +70,16 @@ impl Idioms {
                 may_fail: "`cluster.may_fail(|| ...)`",
                 invariant: "--check",
             },
+            Language::Go => Self {
+                keep_cause: "`fmt.Errorf(\"...: %w\", err)`, and pass it to `k.Must(err)`",
+                may_fail: "`k.MayFail(func(t testing.TB) { ... })`",
+                invariant: "`k.Invariant(...)`",
+            },
+            Language::Java => Self {
+                keep_cause: "`throw new AppException(message, error)`",
+                may_fail: "`k.mayFail(() -> ...)`",
+                invariant: "`k.invariant(() -> ...)`",
+            },
             Language::Other => Self {
                 keep_cause: "the KMS error as its cause",
                 may_fail: "your package's `may_fail` block",
@@ -112,7 +122,7 @@ impl Doubt {
         match self.reason {
             Reason::PlainCommand => {
                 "If it checks nothing itself, pass --may-fail. If it is a test, use Keyrum's package \
-                                     for Python, Node.js or Rust, or the test protocol."
+                                     for Python, Node.js, Rust, Go or Java, or the test protocol."
                     .to_owned()
             }
             Reason::Timeout => "Limit the application's retries, or raise --timeout.".to_owned(),
@@ -162,6 +172,8 @@ mod tests {
                 (Language::Python, "from error`", "may_fail():`"),
                 (Language::JavaScript, "{ cause: error }", "mayFail("),
                 (Language::Rust, "must(result)", "may_fail(||"),
+                (Language::Go, "k.Must(err)", "k.MayFail("),
+                (Language::Java, "(message, error)", "k.mayFail("),
             ] {
                 let remedy = Doubt { reason, language, is_tolerable: false, assertion: None }.remedy();
                 assert!(remedy.contains(cause) && remedy.contains(block), "{remedy}");

@@ -493,6 +493,11 @@ impl<'o> Explorer<'o> {
                         };
                         format!("{} unclear: {fix}.", count(cases, "case is", "cases are"))
                     }
+                    Verdict::NotReached => format!(
+                        "In {}, {}. If your test runner caches results, turn that off, as with `go test -count=1`.",
+                        count(cases, "case", "cases"),
+                        verdict.description()
+                    ),
                     _ => format!("In {}, {}.", count(cases, "case", "cases"), verdict.description()),
                 });
             }

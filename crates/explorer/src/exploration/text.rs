@@ -22,7 +22,7 @@ const COLUMNS: usize = Fault::ALL.len() + 2;
 const PLAIN_COMMAND_ADVICE: &str = "\
 Cases are unclear because the command failed under a lasting fault, and its exit status does not say why.
 If it checks nothing itself, as with an application, pass --may-fail. If it is a test, use Keyrum's package for
-Python, Node.js or Rust, or the test protocol, which reports why it failed.";
+Python, Node.js, Rust, Go or Java, or the test protocol, which reports why it failed.";
 
 impl fmt::Display for Exploration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
