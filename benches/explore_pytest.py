@@ -7,12 +7,9 @@ moto, and uses the Python package of this checkout. Its argument lists the modul
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
 import json
 import os
 import re
-import resource
 import shutil
 import statistics
 import subprocess
@@ -20,13 +17,12 @@ import sys
 import tempfile
 from pathlib import Path
 
+from cpu_time import adopt_orphans, children_cpu_seconds
+
 PACKAGE = Path(__file__).resolve().parents[1] / "clients" / "python" / "keyrum"
 
 # How often each way is measured. The two take turns.
 TURNS = 3
-
-# The option of `prctl` that makes this process the parent of its orphaned descendants.
-PR_SET_CHILD_SUBREAPER = 36
 
 # A correct test of an application that encrypts with KMS. It follows the imports of its project.
 TEST = """
@@ -43,15 +39,6 @@ def test_round_trip(keyrum_cluster):
 
 # These faults give the test 15 cases, in none of which it waits long.
 FAULTS = "--fault=throttle,error-before,reset,key-disabled"
-
-
-def children_cpu_seconds() -> float:
-    """Wait for all descendants, and return their total CPU time. That includes the fork server, which is an orphan."""
-    with contextlib.suppress(ChildProcessError):
-        while True:
-            os.wait()
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
 
 
 def explore(directory: Path, *flags: str) -> tuple[float, list[str]]:
@@ -72,9 +59,7 @@ def explore(directory: Path, *flags: str) -> tuple[float, list[str]]:
 
 def main() -> None:
     """Print the median CPU seconds of both ways, and the number of cases."""
-    if ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
-        sys.exit("cannot count the CPU time of orphaned processes; run the benchmark on Linux")
-
+    adopt_orphans()
     forked, new = [], []
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)

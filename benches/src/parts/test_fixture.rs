@@ -3,7 +3,8 @@
 //! **Question.** How long does it take a test to get a clean cluster, and how much time does `lab explore` add to each
 //! run of a command? How much faster is an exploration with four jobs? How much CPU time does forking save in
 //! `pytest --keyrum-explore`? What does one more pytest test cost, beside moto's `mock_aws`, and beside the *floor*:
-//! pytest and boto3 against a server that costs nothing?
+//! pytest and boto3 against a server that costs nothing? What does one more Go test cost, beside moto's server with a
+//! reset, and what does an explored Go case cost?
 //!
 //! **Estimate.** A reset or a restore commits one entry in each Region (1 ms). Each node reopens its listeners
 //! (0.5 ms), and writes its history and a snapshot without syncing (1 ms, plus 5 ms for 10,000 keys). The explorer adds
@@ -11,6 +12,7 @@
 //! sequence with one job, and 11 with four, which is 0.29. A pytest test with 15 cases starts Python 18 times without
 //! forking, and 4 times with it. If importing pytest and boto3 is two thirds of a run, that is (4 × 2 + 19) / (18 × 3),
 //! or 0.5. One more test costs a boto3 client (13 ms), three calls and a reset, while moto reloads boto3's models (70 ms).
+//! A Go client costs almost nothing, so a Go test costs its calls and its reset, and a case also starts a process.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -42,6 +44,9 @@ const THREE_NODES: &str = "2 x 3 nodes in one process, ephemeral";
 const TIMES_AS_FAST_AS_MOTO: f64 = 4.0;
 const TIMES_THE_FLOOR_MAX: f64 = 2.0;
 const SEED_COST_MS_MAX: f64 = 25.0;
+
+/// The target for one explored case of a Go test.
+const GO_CASE_MS_MAX: f64 = 100.0;
 
 const LACKS_MODULES: &str = "python3 lacks pytest, boto3 or moto";
 
@@ -109,7 +114,8 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     for (setup, modules) in PYTEST_IMPORTS {
         compare_forking(settings, report, setup, modules)?;
     }
-    compare_one_more_test(settings, report)
+    compare_one_more_test(settings, report)?;
+    compare_one_more_go_test(settings, report)
 }
 
 /// Compares the CPU time of `pytest --keyrum-explore` with that of the same exploration under `--no-fork`. The test
@@ -160,6 +166,29 @@ fn compare_one_more_test(settings: &RunSettings, report: &mut Report) -> Result<
     let row = Row::new(SEEDED_LABEL, SETUP, number_in(&result, "seeded")?, Unit::Milliseconds);
     let limit_ms = (plain_ms + SEED_COST_MS_MAX).floor();
     report.row(row.against("no seed file", plain_ms).with_target(Target::Limit(limit_ms)));
+    Ok(())
+}
+
+/// Compares the CPU time of one more Go test with that against moto's server, and reports that of an explored case.
+fn compare_one_more_go_test(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
+    const LABEL: &str = "One more Go test: CPU time";
+    const SETUP: &str = "A new client of the SDK for Go v2 and three calls";
+    let is_installed = |program: &str, flag: &str| Command::new(program).arg(flag).output().is_ok();
+    if !is_installed("go", "version") || !is_installed("apt-get", "--version") {
+        report.skipped(LABEL, "Go or Debian's APT is not installed");
+        return Ok(());
+    }
+    let Some(result) = run_script(settings, "one_more_go_test.py", "moto.server")? else {
+        report.skipped(LABEL, "python3 lacks pytest or moto's server");
+        return Ok(());
+    };
+
+    let row = Row::new(LABEL, SETUP, number_in(&result, "keyrum")?, Unit::Milliseconds);
+    let row = row.against("moto's server with a reset", number_in(&result, "moto")?);
+    report.row(row.with_target(Target::MaximumRatio(1.0 / TIMES_AS_FAST_AS_MOTO)));
+
+    let row = Row::new("One explored Go case: CPU time", SETUP, number_in(&result, "case")?, Unit::Milliseconds);
+    report.row(row.with_target(Target::Limit(GO_CASE_MS_MAX)));
     Ok(())
 }
 
