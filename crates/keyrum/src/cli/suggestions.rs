@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn a_misplaced_argument_leads_to_the_fix() {
         for (line, expected) in [
-            ("cluster up --require-waits", "this is a flag of another command: `keyrum dev --require-waits`"),
+            ("cluster up --disposable", "this is a flag of another command: `keyrum dev --disposable`"),
             ("clock advance 30 days", "write the duration without spaces: 30days"),
             ("clock advance 1h 30m --json", "write the duration without spaces: 1h30m"),
             (

@@ -147,12 +147,16 @@ fn only_the_expanded_size_of_anchors_is_limited() {
     }
     assert_eq!(parse_and_summarize(&shared).unwrap().len(), 121);
 
-    let mut exponential = "keys: []\nl0: &l0 [x, x]\n".to_owned();
+    let mut exponential = "l0: &l0 [x, x]\n".to_owned();
     for level in 1..50 {
         exponential += &format!("l{level}: &l{level} [*l{0}, *l{0}]\n", level - 1);
     }
-    let error = parse_and_summarize(&exponential).unwrap_err();
-    assert!(error.contains("too large once its YAML anchors are expanded"), "{error}");
+    // Keyrum's format rejects the first of these fields, before any anchor is expanded.
+    for (format, expected) in [("Keys: {}", "too large once its YAML anchors are expanded"), ("keys: []", "field `l0`")]
+    {
+        let error = parse_and_summarize(&format!("{format}\n{exponential}")).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
     let error = parse_and_summarize(&format!("keys:\n  - id: {AES}\n    id: {ECC}\n")).unwrap_err();
     assert!(error.contains("duplicate") && !error.contains("Options"), "{error}");
 }
