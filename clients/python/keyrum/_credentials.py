@@ -15,7 +15,7 @@ import functools
 import importlib
 import inspect
 import os
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._environment import DefaultIdentity, identity_variables, selects_identity
 from ._program import KeyrumError
@@ -30,6 +30,15 @@ class ConfiguredUrl(str):
     __slots__ = ()
 
 
+class _ForAsyncClient(NamedTuple):
+    """botocore's credentials, in the form that aiobotocore needs."""
+
+    wrapped: Any
+
+    async def get_frozen_credentials(self) -> Any:
+        return self.wrapped.get_frozen_credentials()
+
+
 class ClusterCredentials:
     """The substitutes for the credentials of the clients that use a cluster."""
 
@@ -41,8 +50,8 @@ class ClusterCredentials:
 
     def apply(self, client: Any, context: dict[str, Any], endpoint: str) -> None:
         """Put the credentials into the context of a botocore or aiobotocore request to the cluster's `endpoint`."""
-        credentials = context.setdefault("signing", {})["request_credentials"] = self._for_client(client, endpoint)
-        if hasattr(credentials, "_invalidate"):
+        context.setdefault("signing", {})["request_credentials"] = self._for_client(client, endpoint)
+        if _renewable(context):
             handler = functools.partial(_renew_if_rejected, client.meta.service_model)
             client.meta.events.register("response-received", handler, unique_id="keyrum-renew-if-rejected")
 
@@ -58,7 +67,7 @@ class ClusterCredentials:
             return self._usable(own, unusable, is_async=is_async)
 
         selected = self._usable(self._from_environment(), SIGN_IN_METHODS, is_async=False)
-        return _for_async_client(selected) if is_async else selected
+        return _ForAsyncClient(selected) if is_async else selected
 
     def role_path(self, client: Any) -> str:
         """Return the path of `environment_of` that applies to a client's request, or an empty string."""
@@ -138,27 +147,20 @@ class ClusterCredentials:
         return _class("_DeferredResilientRefreshableCredentials", is_async=is_async)(refresh, own.method, **cache)
 
 
+def _renewable(context: dict[str, Any]) -> Any:
+    """Return the credentials in a request's context if a rejection renews them, or else None."""
+    credentials = context.get("signing", {}).get("request_credentials")
+    credentials = credentials.wrapped if isinstance(credentials, _ForAsyncClient) else credentials
+    return credentials if hasattr(credentials, "_invalidate") else None
+
+
 def _renew_if_rejected(service_model: Any, context: dict[str, Any], **response: Any) -> None:
     """Show a response to the substitute that signed its request, as botocore does for a client's own credentials."""
-    credentials = context.get("signing", {}).get("request_credentials")
-    if hasattr(credentials, "_invalidate"):
+    if credentials := _renewable(context):
         from botocore.client import AuthErrorInvalidationHandler
 
         signed = {"signing_access_key": credentials._access_key}
         AuthErrorInvalidationHandler(credentials, service_model).invalidate_on_auth_error(context=signed, **response)
-
-
-def _for_async_client(credentials: Any) -> Any:
-    """Return botocore's credentials in the form that aiobotocore needs."""
-
-    class Awaitable:
-        def __getattr__(self, name: str) -> Any:
-            return getattr(credentials, name)
-
-        async def get_frozen_credentials(self) -> Any:
-            return credentials.get_frozen_credentials()
-
-    return Awaitable()
 
 
 def _method(credentials: Any) -> str | None:

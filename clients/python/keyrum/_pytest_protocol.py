@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
@@ -38,8 +38,8 @@ class ProtocolPlugin:
         self.comparisons = Comparisons()
         # Whether the next test can still meet the active faults.
         self.keeps_faults = False
-        # The cluster in which an earlier test has left faults that are still to be reviewed.
-        self._unreviewed: ControlApi | None = None
+        # The last test that has used the cluster and its outcome, if it has left faults that are still to be reviewed.
+        self._keeper: tuple[ReportedTest, Outcome] | None = None
         self._explorer = explorer
         self._outcome: Outcome = "skipped"
         # The notices of the clusters that the running test has started and stopped itself.
@@ -136,20 +136,30 @@ class ProtocolPlugin:
 
     def _end(self, item: pytest.Item, report: Any) -> None:
         self.test.is_over = True
-        unreviewed, self._unreviewed = self._unreviewed, None
-        if self.keeps_faults and not self._explorer:
-            self._unreviewed = self.test.control or unreviewed
-        elif unreviewed and not self.test.control:
-            # This test has not used the cluster, but the faults of earlier tests end with it. They may have stopped it.
-            with contextlib.suppress(KeyrumError):
-                self.test.begin(unreviewed)
+        test, outcome = self._test_to_end()
+        test.end(outcome, keeps_faults=self.keeps_faults)
 
-        self.test.end(self._outcome, keeps_faults=self.keeps_faults)
-        if notices := self.test.notices + self._printed:
-            vars(report)[NOTICES] = [f"{item.nodeid}: {notice}" for notice in notices]
+        lines = [f"{test.name}: {notice}" for notice in test.notices]
+        lines += [f"{item.nodeid}: {notice}" for notice in self._printed]
         self._printed.clear()
-        if not self.test.has_passed and self._outcome != "failed" and report.passed:
-            _fail(report, self.test.text.rstrip())
+        if lines:
+            vars(report)[NOTICES] = lines
+        if not test.has_passed and outcome != "failed" and report.passed:
+            _fail(report, test.text.rstrip())
+
+    def _test_to_end(self) -> tuple[ReportedTest, Outcome]:
+        """Return the running test. If that has no cluster, but shared faults end with it, reopen their last test."""
+        running = (self.test, self._outcome)
+        if self.test.control:
+            self._keeper = running if self.keeps_faults and not self._explorer else None
+        elif self._keeper and not self.keeps_faults:
+            (kept, outcome), self._keeper = self._keeper, None
+            again = ReportedTest(kept.name, kept.strict, kept.strict_option)
+            # A test may have stopped the cluster.
+            with contextlib.suppress(KeyrumError):
+                again.begin(cast("ControlApi", kept.control))
+            return again, outcome
+        return running
 
 
 def _code(item: pytest.Item) -> CodeType | None:

@@ -165,9 +165,12 @@ def test_a_rejected_session_is_replaced(keyrum_cluster, monkeypatch, clients, na
     monkeypatch.setenv("AWS_PROFILE", "app")
     clients[name].list_keys()
     keyrum_cluster.answer("ExpiredTokenException", "ListKeys", times=1)
+    # The suite has turned retries off.
+    with pytest.raises(ClientError, match="ExpiredToken"):
+        clients[name].list_keys()
     clients[name].list_keys()
-    first, rejected, retried = (call["access_key"] for call in keyrum_cluster.calls())
-    assert first == rejected != retried
+    first, rejected, renewed = (call["access_key"] for call in keyrum_cluster.calls())
+    assert first == rejected != renewed
 
 @each_library
 def test_static_keys_and_a_missing_region(keyrum_cluster, clients):
@@ -224,7 +227,9 @@ def test_it(keyrum_cluster, monkeypatch, tmp_path):
         patch.setenv("AWS_PROFILE", "app")
         assert ":assumed-role/app/" in boto3.client("sts").get_caller_identity()["Arn"]
         child = "import boto3; print(boto3.client('sts').get_caller_identity()['Arn'])"
-        assert b":assumed-role/app/" in subprocess.check_output([sys.executable, "-c", child])
+        with keyrum_cluster.may_fail():
+            printed = subprocess.check_output([sys.executable, "-c", child])
+        assert b":assumed-role/app/" in printed
         assert os.system('test -z "$AWS_ACCESS_KEY_ID"') == 0
     assert subprocess.getoutput(show) == "test"
 

@@ -186,7 +186,15 @@ def test_a_required_failover_must_match_a_call(pytester: pytest.Pytester, patter
     """Catches a session that succeeds although its `--must-fail-over` pattern matches no call of any test."""
     pytester.makeini(f"[pytest]\nkeyrum_explore_args = --fault=error-after --must-fail-over={pattern}")
     pytester.makeconftest(CONFTEST)
-    pytester.makepyfile("def test_it(kms): kms('ListKeys')")
+    pytester.makepyfile(
+        """
+        import pytest
+        def test_it(kms): kms("ListKeys")
+
+        @pytest.mark.keyrum(explore_args=["--fault=slow"])
+        def test_explored(kms): kms("GenerateRandom", NumberOfBytes=1)
+        """
+    )
     result = pytester.runpytest_subprocess("--keyrum-explore")
     assert (result.ret, "failed" in result.parseoutcomes()) == (status, False)
 

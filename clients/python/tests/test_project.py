@@ -43,7 +43,7 @@ def test_every_tool_gives_the_same_verdict(pytester: pytest.Pytester, *, has_org
         pytester.makefile(".toml", keyrum='seed_files = ["keys.tfstate"]')
     test = str(pytester.makepyfile(FAILOVER_TEST))
 
-    question = ["--role=app", "--fault=outage", "--must-fail-over"]
+    question = ["--role=app", "--fault=outage", "--must-fail-over", "--may-fail"]
     for command in [
         [sys.executable, "-m", "pytest"],
         [find_program(), "lab", "explore", *question, "--", sys.executable, str(test)],

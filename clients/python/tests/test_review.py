@@ -75,6 +75,8 @@ def test_meet(keyrum_module_cluster): keyrum_module_cluster.client().list_keys()
 def test_restored(later): pass
 def test_last(later, keyrum_module_cluster): keyrum_module_cluster.answer("slow=1ms", "Sign")
 def test_plain(): pass
+def test_final(keyrum_module_cluster): keyrum_module_cluster.answer("slow=1ms", "Verify")
+def test_skipped(): pytest.skip()
 """
 
 FAILING = """
@@ -187,10 +189,11 @@ def test_a_shared_fault_waits_for_its_last_test(pytester: pytest.Pytester, monke
     """Catches a notice for a fault that a later test meets, and a lost one for a fault that no test meets."""
     monkeypatch.setenv("KEYRUM_STRICT", "yes")
     result = pytester.runpytest_subprocess(pytester.makepyfile(SHARED))
-    result.assert_outcomes(passed=6, errors=2)
-    first, second = _noticed(result)
+    result.assert_outcomes(passed=7, skipped=1, errors=3)
+    first, second, third = _noticed(result)
     assert re.search("after .*::test_meet: .*Decrypt", first)
-    assert re.search("after .*::test_last: .*Sign", second)
+    assert re.match("last: .*Sign", second)
+    assert re.match("final: .*Verify", third)
 
 
 def test_blocked_sockets_fail_only_their_test(pytester: pytest.Pytester) -> None:

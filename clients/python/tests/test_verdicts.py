@@ -608,9 +608,7 @@ def test_the_explorer_receives_the_reports(pytester: pytest.Pytester) -> None:
     junit = (pytester.path / "junit.xml").read_text()
     outcomes = dict(re.findall(r' name="test_([a-z]+)" [^>]*><properties><property [^>]*value="(\w+)"', junit))
     assert outcomes == {name: name for name in ("failed", "passed", "inconclusive")}
-    result.stdout.fnmatch_lines(
-        ["keyrum explore is inconclusive: 1 case is unclear: *may_fail*", "*keyrum_invariant*first KMS*"]
-    )
+    result.stdout.fnmatch_lines(["keyrum explore is inconclusive: 1 case is unclear: *", "  Fix: *keyrum_invariant*"])
 
 
 UNCLEAR = """
@@ -631,15 +629,10 @@ def test_an_unclear_test_passes_only_with_an_invariant_and_without_strictness(py
         ["*: 1 passed, 2 inconclusive", "*warning: *::test_checked has unclear cases*--strict=false"]
     )
 
-    listed = ["  *::test_unchecked", "    test_app.py:*: def test_unchecked*", "* fails under key-disabled at Encrypt"]
-    result.stdout.fnmatch_lines(["keyrum explore: read these unclear cases*", *listed])
-
-    # Each test shows its assertion, and the session explains the term once.
+    # Each test shows its assertion and the remedy, also if it has passed.
     for name in ("test_checked", "test_unchecked", "test_strict"):
-        shown = [f"  | def {name}(*", "  | AssertionError: *", "  Code: *test_app.py:*", f"  Replay: *::{name}"]
-        result.stdout.fnmatch_lines(shown)
-    assert str(result.stdout).count('"unclear" means') == 1
-    assert "merely expects success" not in str(result.stdout)
+        shown = [f"  | def {name}(*", "  | AssertionError: *", "  Code: *test_app.py:*"]
+        result.stdout.fnmatch_lines([*shown, "  Fix: *keyrum_cluster.may_fail*", f"  Replay: *::{name}"])
 
 
 SUBTESTS = """
