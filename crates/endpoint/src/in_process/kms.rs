@@ -261,10 +261,10 @@ impl LocalNodes {
         if !name.parse().is_ok_and(|to: Region| to.partition() == chosen.region.partition()) {
             return Ok(());
         }
-        let Some(start) = self.gate.clone().and_then(|gate| gate.prepare(Some(&name))) else { return Ok(()) };
+        let Some(start) = self.gate.clone().and_then(|gate| gate.prepare(Some(name))) else { return Ok(()) };
 
         // The gate starts no Region that AWS lacks, and the error about such a name precedes the others.
-        if Region::from_aws_name(&name).is_some() {
+        if Region::from_aws_name(name).is_some() {
             let dry_run = RequestContext { dry_run: true, ..context.clone() };
             if let Err(error) = chosen.node.call(operation, &dry_run, fields).await
                 && error.code != "DryRunOperationException"
