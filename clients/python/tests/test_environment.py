@@ -98,7 +98,7 @@ def test_a_forwarding_cluster_serves_all_services(
     if obstacle == "AWS_ENDPOINT_URL":
         monkeypatch.setenv(obstacle, "http://127.0.0.1:5000")
     elif obstacle in ("endpoint_url", "services"):
-        (tmp_path / "config").write_text(f"[default]\n{obstacle} = mine\n")
+        (tmp_path / "config").write_text(f"[default]\n{obstacle} = mine\n[services mine]\ns3 =\n endpoint_url = mine")
 
     variables = client_variables(ENDPOINT, "us-east-1", forwards=obstacle != "no upstream")
     assert variables.get("AWS_ENDPOINT_URL") == (None if obstacle else ENDPOINT)

@@ -31,8 +31,8 @@ pub(crate) fn launcher(command: &[OsString]) -> Option<Vec<OsString>> {
 /// Undoes the changes that `environment` has made to a rerun's variables, apart from those that the rerun needs.
 pub(crate) fn restore_variables(command: &mut Command, environment: &ClientEnvironment) {
     for (name, _) in environment.variables() {
-        let original = var_os(name);
-        let is_needed = match name {
+        let original = var_os(&name);
+        let is_needed = match name.as_str() {
             // These lead `keyrum` commands to the explorer's cluster.
             DATA_VARIABLE | ENDPOINT_VARIABLE => true,
             "NO_PROXY" | "no_proxy" => true,

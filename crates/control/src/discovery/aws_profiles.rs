@@ -20,6 +20,8 @@ pub(super) type Profile = BTreeMap<String, String>;
 #[derive(Clone, Default)]
 pub(super) struct Profiles {
     by_name: BTreeMap<String, Profile>,
+    /// The `services` sections of the config file, by name.
+    services: BTreeMap<String, Profile>,
     /// The endpoints that any section of the config file gives KMS or STS.
     pub(super) endpoints: Vec<String>,
 }
@@ -36,12 +38,13 @@ impl Profiles {
         let mut profiles = Self::default();
         for (title, settings) in sections(config) {
             profiles.endpoints.extend(ENDPOINT_SETTINGS.iter().filter_map(|name| settings.get(*name).cloned()));
-            let name = match shlex::split(title).as_deref() {
-                Some([name]) if name == "default" => name.clone(),
-                Some([kind, name]) if kind == "profile" => name.clone(),
+            let section = match shlex::split(title).as_deref() {
+                Some([name]) if name == "default" => profiles.by_name.entry(name.clone()),
+                Some([kind, name]) if kind == "profile" => profiles.by_name.entry(name.clone()),
+                Some([kind, name]) if kind == "services" => profiles.services.entry(name.clone()),
                 _ => continue,
             };
-            profiles.by_name.entry(name).or_default().extend(settings);
+            section.or_default().extend(settings);
         }
 
         for (title, settings) in sections(credentials) {
@@ -53,6 +56,17 @@ impl Profiles {
     /// Returns a profile, if it exists.
     pub(super) fn get(&self, name: &str) -> Option<&Profile> {
         self.by_name.get(name)
+    }
+
+    /// Returns the endpoints in a profile's `services` section, by the names of the variables that mean the same.
+    pub(super) fn service_endpoints(&self, profile: &str) -> impl Iterator<Item = (String, &str)> {
+        let section = self.get(profile).and_then(|profile| self.services.get(profile.get("services")?));
+        section.into_iter().flatten().filter_map(|(setting, url)| {
+            let service = setting.strip_suffix(".endpoint_url")?.to_ascii_uppercase();
+            // `keyrum env` prints the name in a shell script.
+            let is_name = service.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+            is_name.then(|| (format!("AWS_ENDPOINT_URL_{service}"), url.as_str()))
+        })
     }
 }
 

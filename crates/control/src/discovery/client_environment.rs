@@ -79,16 +79,19 @@ impl ClientEnvironment {
     }
 
     /// Returns the variables to change in this process's environment, with `None` for those to unset.
-    pub fn variables(&self) -> Vec<(&'static str, Option<OsString>)> {
+    pub fn variables(&self) -> Vec<(String, Option<OsString>)> {
         self.variables_for(&UserEnvironment::read())
     }
 
     /// Returns the variables to change in an environment. Its other emulator is kept, and so is its Region if the cluster
     /// has that Region.
-    fn variables_for(&self, user: &UserEnvironment) -> Vec<(&'static str, Option<OsString>)> {
+    fn variables_for(&self, user: &UserEnvironment) -> Vec<(String, Option<OsString>)> {
         let identity = self.identity_variables(user);
         // The endpoints of a profile that is no longer selected would leave the other services to AWS.
-        let remaining = user.with_identity(&identity);
+        let mut remaining = user.with_identity(&identity);
+        // As variables, the profile's endpoints take precedence over the global variable, which keeps the rest from AWS.
+        let mut of_profile = remaining.service_endpoints();
+        remaining.variables.extend(of_profile.clone());
 
         let urls = remaining.endpoint_variables(&[&self.endpoint]).into_iter().chain([ENDPOINT_VARIABLE]);
         let mut variables = Vec::from_iter(urls.map(|name| (name, Some(OsString::from(&self.endpoint)))));
@@ -103,7 +106,10 @@ impl ClientEnvironment {
 
         variables.extend(identity.into_iter().map(|(name, value)| (name, value.map(OsString::from))));
         variables.extend(remaining.switched_off_variables().into_iter().map(|name| (name, Some("false".into()))));
-        variables
+
+        of_profile.retain(|name, _| variables.iter().all(|(own, _)| own != name));
+        let own = variables.into_iter().map(|(name, value)| (name.to_owned(), value));
+        own.chain(of_profile.into_iter().map(|(name, url)| (name, Some(url.into())))).collect()
     }
 
     /// Returns the changes that give clients the session, or else the caller's own identity.
@@ -130,12 +136,14 @@ mod tests {
         let regions = ["us-east-1", "eu-west-1"].map(|name| name.parse().unwrap()).into();
         let environment =
             ClientEnvironment { endpoint: "http://k:1".to_owned(), regions, data: None, identity, session: None };
-        environment.variables_for(user).into_iter().find(|(own, _)| *own == name)?.1
+        environment.variables_for(user).into_iter().rfind(|(own, _)| own == name)?.1
     }
 
     /// Catches a command that ignores its profile's Region, keeps its FIPS setting, or loses its emulator.
     #[test]
     fn a_command_follows_its_profile() {
+        let services = "services = own\n[services own]\ns3 =\n endpoint_url = http://s3\n\
+                        kms =\n endpoint_url = http://kms\n$(id) =\n endpoint_url = http://id";
         for (variables, setting, name, expected) in [
             ("", "region = eu-west-1", "AWS_REGION", Some("eu-west-1")),
             ("", "region = ap-south-1", "AWS_REGION", Some("us-east-1")),
@@ -144,6 +152,12 @@ mod tests {
             ("", "", "AWS_USE_FIPS_ENDPOINT", None),
             ("", "endpoint_url = http://localhost:4566", "AWS_ENDPOINT_URL", None),
             ("", "endpoint_url = http://localhost:4566", "AWS_ENDPOINT_URL_KMS", Some("http://k:1")),
+            ("", services, "AWS_ENDPOINT_URL", Some("http://k:1")),
+            ("", services, "AWS_ENDPOINT_URL_KMS", Some("http://k:1")),
+            ("", services, "AWS_ENDPOINT_URL_IAM", Some("http://k:1")),
+            ("", services, "AWS_ENDPOINT_URL_S3", Some("http://s3")),
+            ("", services, "AWS_ENDPOINT_URL_$(ID)", None),
+            ("AWS_ENDPOINT_URL=http://all", services, "AWS_ENDPOINT_URL_S3", None),
         ] {
             let user = UserEnvironment::parse(variables, &format!("[default]\n{setting}"));
             assert_eq!(
@@ -157,7 +171,8 @@ mod tests {
     /// Catches other services that go to AWS, because their emulator was in a profile that Keyrum has deselected.
     #[test]
     fn a_deselected_profile_keeps_only_its_region() {
-        let user = UserEnvironment::parse("AWS_PROFILE=work", "[profile work]\nregion = eu-west-1\nservices = local");
+        let config = "[profile work]\nregion = eu-west-1\nendpoint_url = http://localhost:4566";
+        let user = UserEnvironment::parse("AWS_PROFILE=work", config);
         let identity = OwnIdentity { variables: vec![("AWS_PROFILE", None)], ..OwnIdentity::default() };
         let values = ["AWS_REGION", "AWS_ENDPOINT_URL"].map(|name| value_of(name, &user, identity.clone()).unwrap());
         assert_eq!(values, ["eu-west-1", "http://k:1"]);

@@ -113,6 +113,13 @@ impl UserEnvironment {
         of_variables.or_else(|| self.setting("region"))
     }
 
+    /// Returns the endpoints in the profile's `services` section that no variable overrides, by their variables' names.
+    pub(super) fn service_endpoints(&self) -> BTreeMap<String, String> {
+        let applies = |name: &str| self.get(name).or_else(|| self.get(GLOBAL_ENDPOINT_VARIABLE)).is_none();
+        let endpoints = self.profiles.service_endpoints(self.profile_name()).filter(|(name, _)| applies(name));
+        endpoints.map(|(name, url)| (name, url.to_owned())).collect()
+    }
+
     /// Returns where the clients that read an endpoint variable go. `clusters` has the URLs of Keyrum's clusters, apart from
     /// the one in [`ENDPOINT_VARIABLE`].
     pub(super) fn destination(&self, variable: &str, clusters: &[&str]) -> Destination {
@@ -126,14 +133,15 @@ impl UserEnvironment {
                 Destination::Other
             }
         };
-        let global = match self.get(GLOBAL_ENDPOINT_VARIABLE) {
-            Some(url) => of_url(url),
-            // The global variable would override both settings.
-            None if self.setting("services").is_some() => Destination::Other,
-            None => self.setting("endpoint_url").map_or(Destination::Aws, of_url),
-        };
+        let of_services = self.service_endpoints();
+        // The global variable would override the profile's endpoint for each service.
+        if variable == GLOBAL_ENDPOINT_VARIABLE && of_services.values().any(|url| of_url(url) == Destination::Other) {
+            return Destination::Other;
+        }
 
-        self.get(variable).map_or(global, of_url)
+        let of_variables = self.get(variable).or_else(|| self.get(GLOBAL_ENDPOINT_VARIABLE));
+        let of_profile = || of_services.get(variable).map(String::as_str).or_else(|| self.setting("endpoint_url"));
+        of_variables.or_else(of_profile).map_or(Destination::Aws, of_url)
     }
 
     /// Returns the endpoint variables that get the cluster's URL. Only KMS and STS lose another emulator.
@@ -206,9 +214,11 @@ mod tests {
                 [true, true],
             ),
             (String::new(), "endpoint_url = http://localhost:4566", [false, false]),
-            (String::new(), "services = local", [false, false]),
+            (String::new(), "services = missing", [true, true]),
+            (String::new(), "services = own\n[services own]\ns3 =\n endpoint_url = http://s3", [false, true]),
+            (String::new(), "services = own\n[services own]\niam =\n endpoint_url = http://iam", [false, false]),
             (String::new(), "endpoint_url = https://kms.us-east-1.amazonaws.com", [true, true]),
-            ("AWS_PROFILE=other".to_owned(), "services = local", [true, true]),
+            ("AWS_PROFILE=other".to_owned(), "endpoint_url = http://localhost:4566", [true, true]),
         ] {
             let replaced = UserEnvironment::parse(&variables, &format!("[default]\n{setting}")).endpoint_variables(&[]);
             let is_replaced = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_IAM"].map(|name| replaced.contains(&name));

@@ -49,7 +49,7 @@ pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
             // Erasing a variable that is not set fails.
             (ShellSyntax::Fish, None) => format!("set -e {name}; or true\n"),
         };
-        values.insert(name.to_owned(), json!(value));
+        values.insert(name, json!(value));
     }
 
     if output::is_json() {
