@@ -154,7 +154,9 @@ def _rejected(error: BaseException) -> BaseException | None:
     for frame in frames_of(error):
         is_catcher = frame.f_code.co_name == "__exit__" and package(frame) in ("_pytest", "unittest")
         if is_catcher and any(value is error.__context__ for value in frame.f_locals.values()):
-            return None if DECLARED in vars(error) else error.__context__
+            # A `check` function is an assertion of the test, which may have found harm.
+            has_check = getattr(frame.f_locals.get("self"), "check", None) is not None
+            return None if has_check or DECLARED in vars(error) else error.__context__
     return None
 
 

@@ -131,6 +131,9 @@ def test_unlinked__behind_cleanup():
     try: assert store(CARD) != CARD
     finally: encrypt(CARD)
 
+def test_unlinked__check_of_raises():
+    with pytest.raises(botocore.exceptions.ClientError, check=lambda error: CARD not in rows): export(CARD)
+
 def test_linked__threads():
     with concurrent.futures.ThreadPoolExecutor() as pool: list(pool.map(strict, [CARD, CARD]))
 def test_linked__tasks():

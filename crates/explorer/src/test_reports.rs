@@ -43,6 +43,11 @@ impl ReportedTest {
         self.errors.iter().filter(move |error| error.kind == kind)
     }
 
+    /// Returns whether the package has reported the test's end.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.calls.end != usize::MAX
+    }
+
     /// Returns whether the package has reported that the test failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_outcome(Some(Outcome::Failed)) || self.errors.iter().any(ReportedError::is_failure)

@@ -84,7 +84,9 @@ impl VerdictRules<'_> {
         let tests = run.observations.tests.all();
         let is_explained =
             |test: &ReportedTest| test.has_failed() || (test.has_unknown_outcome() && test.has_explanation());
-        if run.has_exited_successfully() || (tests.iter().any(is_explained) && !run.has_timed_out()) {
+        // A test without an end has crashed, which none of its earlier errors explains.
+        let has_crashed = run.has_timed_out() || tests.iter().any(|test| !test.has_ended() && !test.has_failed());
+        if run.has_exited_successfully() || (tests.iter().any(is_explained) && !has_crashed) {
             return None;
         }
         // `--may-fail` excuses no test, and one without an outcome may be what has failed.
@@ -173,7 +175,7 @@ fn check_injected(error: &ReportedError, test: &ReportedTest, lost: &LostCalls<'
 }
 
 /// Returns whether the operands are an HTTP status of success and one of an error. 404 and 410 do not count, because
-/// they can mean lost data.
+/// they can mean lost data. A test that expects a refusal, such as 401, and gets a success has failed open.
 fn compares_error_status(operands: &[Value]) -> bool {
     let [left, right] = operands else {
         return false;
@@ -181,5 +183,7 @@ fn compares_error_status(operands: &[Value]) -> bool {
     let is_success = |operand: &Value| matches!(operand.as_u64(), Some(200..300));
     let is_error =
         |operand: &Value| matches!(operand.as_u64(), Some(status @ 400..600) if status != 404 && status != 410);
-    (is_success(left) && is_error(right)) || (is_error(left) && is_success(right))
+    // Python's operands can be in either order, and no test expects these statuses without a fault.
+    let is_unavailable = |operand: &Value| matches!(operand.as_u64(), Some(429 | 500..600));
+    (is_error(left) && is_success(right)) || (is_success(left) && is_unavailable(right))
 }
