@@ -1,0 +1,3 @@
+module keyrum
+
+go 1.26
