@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Lints, type-checks and tests the Python and Node.js packages against the binary in KEYRUM_BIN. Also lints and
+# Lints, type-checks and tests the Python, Node.js, Go and Java packages against the binary in KEYRUM_BIN. Also lints and
 # type-checks the console's JavaScript and the packaging scripts.
 #
 #     clients/test.sh [all]    everything
 #     clients/test.sh gate     the lints, the types, and the tests that CI's gate runs
-#     clients/test.sh others   the other tests
+#     clients/test.sh others   the other tests, and all checks of the Go and Java packages
 #     clients/test.sh N        only the suites that combine all test controls, in the orders of seeds 1 to N
 #
 # A package whose tools are absent is skipped and recorded, as tests/support/prerequisites does.
@@ -95,7 +95,7 @@ lint_python() {
 
 lint_shell() {
   if command -v shellcheck >/dev/null; then
-    (cd .. && shellcheck packages/*.sh packages/*/*.sh)
+    (cd .. && shellcheck packages/*.sh packages/*/*.sh clients/*/*.sh)
   else
     skip shellcheck 'the lint of the packaging scripts' 'apt-get install shellcheck'
   fi
@@ -169,4 +169,8 @@ else
   [[ $scope == orders ]] || test_node
   in_each_order node node_modules/.bin/vitest run --reporter=dot test/controls.mjs --sequence.shuffle.tests \
     --sequence.seed=
+fi
+if [[ $scope == all || $scope == others ]]; then
+  go/test.sh
+  java/test.sh
 fi
