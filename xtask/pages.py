@@ -56,6 +56,8 @@ SAMPLE_LABELS = {"text": False, "text varies": True, "json output": True}
 NUMBER_OR_ID = r"(?:\b[0-9a-f]{4,}(?:-[0-9a-f]{4,})*\b|\d+(?:\.\d+)?)"
 # Precedes the output of each block, and holds the block's line number.
 BLOCK_MARKER = re.compile(r"\n@@ block (\d+) @@\n")
+# Maps a page to the third-party program that it runs. Without that program, the page is skipped.
+NEEDED_PROGRAMS = {"docs/guides/sops.md": "sops"}
 # Preset only for a page that does not run `keyrum env`, so that other pages prove their own setup.
 CLIENT_VARIABLES = {
     **{f"AWS_ENDPOINT_URL_{service}": "http://127.0.0.1:4599" for service in ["KMS", "STS", "IAM"]},
@@ -249,6 +251,10 @@ def imitate_clone(page: pathlib.Path, folder: pathlib.Path, environment: dict[st
 
 def run(page: pathlib.Path, in_clone: bool = True) -> bool:
     name = str(page.relative_to(ROOT))
+    if name in NEEDED_PROGRAMS and not shutil.which(NEEDED_PROGRAMS[name]):
+        print(f"{name}: skipped; put {NEEDED_PROGRAMS[name]} on the PATH, as the page describes", flush=True)
+        return True
+
     with tempfile.TemporaryDirectory(prefix="pages-") as temporary:
         folder = pathlib.Path(temporary)
         environment = {key: value for key, value in os.environ.items() if not key.startswith("AWS_")}
