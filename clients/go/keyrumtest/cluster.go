@@ -8,10 +8,12 @@
 //
 // # Exploring
 //
-// With KEYRUM_EXPLORE=1, each test that passes is rerun with one KMS failure at a time, and fails if the explorer finds
-// a problem. Any other value holds flags of "keyrum lab explore", quoted as in a shell. A test in which nothing can be
-// explored is skipped. Even correct code fails under a lasting fault, so pass errors to [Cluster.Must], put assertions
-// that only expect success in [Cluster.MayFail], and state what must always hold with [Cluster.Invariant].
+// With KEYRUM_EXPLORE=1, each test that passes is rerun with one KMS failure at a time, and fails unless the
+// exploration passes. Any other value holds flags of "keyrum lab explore", quoted as in a shell. Use [NoExplore] for a
+// test with nothing to explore, and raise -timeout for a large package.
+//
+// Even correct code fails under a lasting fault, so pass errors to [Cluster.Must], put assertions that only expect
+// success in [Cluster.MayFail], and state what must always hold with [Cluster.Invariant].
 package keyrumtest
 
 import (
@@ -79,7 +81,7 @@ func Flags(flags ...string) Option { return func(o *options) { o.flags = append(
 // Strict sets whether a fault that affects nothing fails the test. It does by default, unless KEYRUM_STRICT is 0.
 func Strict(strict bool) Option { return func(o *options) { o.strict = &strict } }
 
-// NoExplore makes KEYRUM_EXPLORE leave the test out.
+// NoExplore makes KEYRUM_EXPLORE leave the test out, as it must if the test makes all of its calls under its own fault.
 func NoExplore() Option { return func(o *options) { o.noExplore = true } }
 
 // New returns a cluster in its initial state, which no other test uses until this one ends. It reuses an idle cluster,

@@ -1,7 +1,6 @@
 package keyrumtest
 
 import (
-	"encoding/json"
 	"flag"
 	"os"
 	"os/exec"
@@ -11,6 +10,9 @@ import (
 	"strings"
 	"testing"
 )
+
+// inconclusiveStatus is the exit status of an exploration that has neither passed nor found a problem.
+const inconclusiveStatus = 3
 
 // sharedFlags are the flags of "keyrum dev" that the explorer must get itself, because they replace its defaults.
 var sharedFlags = strings.Fields(`--project --no-project --regions --seed-file --seed-parameter --identities --account
@@ -32,9 +34,7 @@ func (c *Cluster) exploreIfRequested() {
 		flags = ""
 	}
 
-	resultFile := temporaryPath()
-	defer os.Remove(resultFile)
-	command, err := c.explorer(flags, resultFile)
+	command, err := c.explorer(flags)
 	c.check(err)
 	// The pipe closes when this process ends, and the explorer then stops.
 	_, err = command.StdinPipe()
@@ -42,25 +42,19 @@ func (c *Cluster) exploreIfRequested() {
 	output, err := command.CombinedOutput()
 	c.log(c.withLastingReplays(string(output)))
 
-	var result struct {
-		Baseline        string
-		NothingExplored bool `json:"nothing_explored"`
-	}
-	text, _ := os.ReadFile(resultFile)
-	hasResult := json.Unmarshal(text, &result) == nil
-	switch {
-	case hasResult && (result.Baseline == "no-calls" || result.NothingExplored):
-		c.t.SkipNow()
-	case err != nil:
+	// A test with nothing to explore fails too. After a skip, "go test" would print "ok" for a suite of only such tests.
+	if command.ProcessState.ExitCode() == inconclusiveStatus {
+		c.t.Error("keyrum lab explore is inconclusive. To leave this test out, pass keyrumtest.NoExplore() to New.")
+	} else if err != nil {
 		c.t.Errorf("keyrum lab explore: %v", err)
 	}
 }
 
 // explorer returns the command that explores the test. A shell splits the user's flags.
-func (c *Cluster) explorer(flags, resultFile string) (*exec.Cmd, error) {
+func (c *Cluster) explorer(flags string) (*exec.Cmd, error) {
 	// Under silence, each test would wait for a minute, and a client without a deadline would be a finding in all of
 	// them. An explicit --fault=silence overrides this.
-	arguments := []string{"--until-stdin-closes", "--json-file=" + resultFile, "--skip-fault=silence"}
+	arguments := []string{"--until-stdin-closes", "--skip-fault=silence"}
 	for _, flag := range c.options.flags {
 		if !slices.Contains(sharedFlags, flagName(flag)) {
 			flag = "--dev-arg=" + flag

@@ -99,7 +99,7 @@ func start(flags []string) (*server, error) {
 	defer output.Close()
 	os.Remove(output.Name())
 
-	readyFile := temporaryPath()
+	readyFile := filepath.Join(os.TempDir(), "keyrum-"+rand.Text()+".json")
 	arguments := []string{"dev", "--port=0", "--ephemeral", "--until-stdin-closes", "--ready-file", readyFile}
 	if !hasFlag(flags, "--nodes") {
 		arguments = append(arguments, "--nodes=1")
@@ -132,11 +132,6 @@ func start(flags []string) (*server, error) {
 		return nil, fmt.Errorf("the cluster %s. Its output is:\n%s", problem, text)
 	}
 	return s, nil
-}
-
-// temporaryPath returns an unused path for a JSON file that the binary creates.
-func temporaryPath() string {
-	return filepath.Join(os.TempDir(), "keyrum-"+rand.Text()+".json")
 }
 
 func flagName(flag string) string {

@@ -82,5 +82,12 @@ func (c *Cluster) environmentChanges() (changes map[string]*string) {
 		arguments = append(arguments, "--role-source-arn", c.options.sourceARN)
 	}
 	c.run(&changes, arguments...)
+
+	// At the test's endpoint, even a client with made-up access keys acts as the role.
+	for name, value := range changes {
+		if strings.HasPrefix(name, "AWS_ENDPOINT_URL") && value != nil && *value == c.server.Endpoint {
+			changes[name] = &c.Endpoint
+		}
+	}
 	return changes
 }

@@ -15,7 +15,7 @@ func TestVerdicts(t *testing.T) {
 		text        string
 	}{
 		{"TestMust", "key-disabled", 0, " safe "},
-		{"TestMust", "outage-refused", 0, " no failover "},
+		{"TestMust", "outage-refused --check true", 0, " no failover "},
 		{"TestMust", "throttle", 1, " FAIL 1 "},
 		{"TestMustWithDeadline", "silence", 0, " safe "},
 		{"TestMustWithFlags", "key-disabled", 0, "eu-west-1/Encrypt"},
@@ -29,7 +29,7 @@ func TestVerdicts(t *testing.T) {
 		{"TestErrorAfterMust", "key-disabled", 1, " unclear "},
 		{"TestPanicAfterMust", "key-disabled", 1, " unclear "},
 		{"TestIgnoredError", "key-disabled", 1, " HARM 1 "},
-		{"TestOnlySetup", "key-disabled", 0, "--- SKIP: TestOnlySetup"},
+		{"TestOnlySetup", "key-disabled", 1, "made no KMS call"},
 		{"TestMust", "no-such-fault", 1, "invalid value"},
 	} {
 		t.Run(row.test+"/"+row.fault, func(t *testing.T) {
@@ -45,7 +45,7 @@ func TestAFindingCanBeReplayed(t *testing.T) {
 	output := expect(t, explore, 1, " HARM ", "the file has plaintext")
 
 	replay := regexp.MustCompile(`Replay: (.*)`).FindStringSubmatch(output)[1]
-	expect(t, command(".", variables, "sh", "-c", replay), 1, " HARM 1 ", "the file has plaintext")
+	expect(t, command(".", variables, "sh", "-c", replay), 1, "1 case at 1 distinct call: 1 HARM", "the file has plaintext")
 }
 
 // Catches parallel tests that reset the explorer's only cluster under each other, and a case that Go takes from its cache.
