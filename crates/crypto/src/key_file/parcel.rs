@@ -182,10 +182,9 @@ mod tests {
         let forged = Parcel::parse(forged.as_bytes()).ok().unwrap();
         assert!(forged.open(&code).is_none());
         for length in 0..text.len() {
-            assert!(
-                Parcel::parse(&text.as_bytes()[..length]).is_err(),
-                "a parcel truncated to {length} bytes was accepted"
-            );
+            let lacks_only_last_newline = length == text.len() - 1;
+            let is_accepted = Parcel::parse(&text.as_bytes()[..length]).is_ok();
+            assert_eq!(is_accepted, lacks_only_last_newline, "a parcel truncated to {length} bytes");
         }
     }
 }

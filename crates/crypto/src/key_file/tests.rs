@@ -294,7 +294,12 @@ fn corruption_of_format_2_is_detected() {
         let mut changed = good.clone();
         changed[at] ^= 4;
         check(&changed, &format!("byte {at}"));
-        check(&good[..at], &format!("truncation to {at} bytes"));
+    }
+    // A copy without the last newline has lost nothing.
+    let whole = good.trim_ascii_end();
+    assert!(KeyFileContents::parse(whole, &Unlock::default()).is_ok());
+    for length in 0..whole.len() {
+        check(&good[..length], &format!("truncation to {length} bytes"));
     }
     // Removing a whole line leaves only valid lines, so only the checksum can detect it.
     let line = text.lines().find(|line| line.starts_with("version")).unwrap();
