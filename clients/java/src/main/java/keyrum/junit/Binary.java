@@ -29,7 +29,7 @@ record Binary(Process process, InputStream log) {
             return new Binary(builder.command(command).redirectError(Redirect.to(file)).start(), log);
         } catch (IOException error) {
             log.close();
-            throw new KeyrumException("cannot start " + command.get(0) + ". Run `cargo build --release --package keyrum` in "
+            throw new KeyrumError("cannot start " + command.get(0) + ". Run `cargo build --release --package keyrum` in "
                     + "the Keyrum repository, then add target/release to PATH or set KEYRUM_BIN to the binary", error);
         } finally {
             Files.delete(file.toPath());

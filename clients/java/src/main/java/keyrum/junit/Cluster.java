@@ -48,7 +48,7 @@ final class Cluster {
         try {
             return new Cluster(Path.of(readyFile), List.of(), null);
         } catch (IOException error) {
-            throw new KeyrumException("cannot read " + readyFile + ". Outside the explorer, unset KEYRUM_EXPLORE_READY_FILE", error);
+            throw new KeyrumError("cannot read " + readyFile + ". Outside the explorer, unset KEYRUM_EXPLORE_READY_FILE", error);
         }
     }
 
@@ -68,12 +68,12 @@ final class Cluster {
             try {
                 awaitReadyFile(binary, readyFile);
                 return new Cluster(readyFile, flags, binary);
-            } catch (IOException | InterruptedException | RuntimeException error) {
+            } catch (IOException | InterruptedException | RuntimeException | KeyrumError error) {
                 binary.process().destroy();
                 throw error;
             }
         } catch (IOException error) {
-            throw new KeyrumException("cannot use the temporary directory. Check java.io.tmpdir: " + error, error);
+            throw new KeyrumError("cannot use the temporary directory. Check java.io.tmpdir: " + error, error);
         } catch (InterruptedException error) {
             throw interrupted(error);
         }
@@ -83,15 +83,15 @@ final class Cluster {
         long deadline = System.nanoTime() + TIMEOUT.toNanos();
         while (!Files.exists(readyFile)) {
             if (!binary.process().isAlive() || System.nanoTime() - deadline > 0) {
-                throw new KeyrumException("the Keyrum cluster failed to start:\n" + binary.readLog());
+                throw new KeyrumError("the Keyrum cluster failed to start:\n" + binary.readLog());
             }
             Thread.sleep(10);
         }
     }
 
-    static KeyrumException interrupted(InterruptedException error) {
+    static KeyrumError interrupted(InterruptedException error) {
         Thread.currentThread().interrupt();
-        return new KeyrumException("interrupted while waiting for Keyrum. Raise the test's timeout", error);
+        return new KeyrumError("interrupted while waiting for Keyrum. Raise the test's timeout", error);
     }
 
     boolean isExplored() {
@@ -134,11 +134,11 @@ final class Cluster {
 
             boolean wasAlreadyCleared = status == 404 && method.equals("DELETE");
             if (status >= 400 && !wasAlreadyCleared) {
-                throw new KeyrumException(response.get("error").getAsString());
+                throw new KeyrumError(response.get("error").getAsString());
             }
             return warn(response);
         } catch (IOException | JsonParseException error) {
-            throw new KeyrumException(method + " " + endpoint + "/_keyrum/" + route + " failed: " + error + ". Check that the "
+            throw new KeyrumError(method + " " + endpoint + "/_keyrum/" + route + " failed: " + error + ". Check that the "
                     + "cluster runs, and has this package's version.\n" + (isExplored() ? "" : binary.readLog()), error);
         }
     }
@@ -155,13 +155,13 @@ final class Cluster {
                 int status = command.process().onExit().join().exitValue();
                 var messages = new String(log.readAllBytes(), UTF_8);
                 if (status != 0) {
-                    throw new KeyrumException(messages.strip());
+                    throw new KeyrumError(messages.strip());
                 }
                 messages.lines().filter(line -> line.startsWith("warning: ")).forEach(System.err::println);
                 return warn(JSON.fromJson(output, JsonObject.class));
             }
         } catch (IOException error) {
-            throw new KeyrumException("cannot run `keyrum " + words[0] + "`. Check java.io.tmpdir: " + error, error);
+            throw new KeyrumError("cannot run `keyrum " + words[0] + "`. Check java.io.tmpdir: " + error, error);
         }
     }
 

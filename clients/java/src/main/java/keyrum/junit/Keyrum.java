@@ -15,7 +15,7 @@ import org.junit.jupiter.api.function.Executable;
 
 /**
  * The private cluster of a {@link KeyrumTest}. Its methods work on any thread until the test ends, and throw a
- * {@link KeyrumException} if the cluster rejects them.
+ * {@link KeyrumError} if the cluster rejects them.
  */
 public final class Keyrum {
     /** Code that may throw a checked exception. */
@@ -130,7 +130,7 @@ public final class Keyrum {
 
         var log = test.cluster().send("GET", route.toString(), null);
         if (log.get("dropped").getAsLong() > 0) {
-            throw new KeyrumException("the call log is full and has dropped " + log.get("dropped") + " calls. Split the test");
+            throw new KeyrumError("the call log is full and has dropped " + log.get("dropped") + " calls. Split the test");
         }
         return List.of(Cluster.JSON.fromJson(log.get("calls"), Call[].class));
     }

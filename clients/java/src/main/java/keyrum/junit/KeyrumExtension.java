@@ -1,6 +1,9 @@
 package keyrum.junit;
 
+import java.util.List;
+import java.util.Objects;
 import java.util.Optional;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.AfterTestExecutionCallback;
 import org.junit.jupiter.api.extension.BeforeEachCallback;
@@ -24,7 +27,7 @@ final class KeyrumExtension implements BeforeEachCallback, BeforeTestExecutionCa
     @Override
     public void beforeEach(ExtensionContext context) {
         var testClass = context.getRequiredTestMethod().getDeclaringClass();
-        context.getStore(NAMESPACE).put(RunningTest.class, new RunningTest(name(context), testClass, options(context)));
+        context.getStore(NAMESPACE).put(RunningTest.class, new RunningTest(name(context), testClass, annotations(context)));
     }
 
     @Override
@@ -86,9 +89,11 @@ final class KeyrumExtension implements BeforeEachCallback, BeforeTestExecutionCa
         return Optional.ofNullable(context.getStore(NAMESPACE).get(RunningTest.class, RunningTest.class));
     }
 
-    private static KeyrumTest options(ExtensionContext context) {
-        return AnnotationSupport.findAnnotation(context.getElement(), KeyrumTest.class)
-                .orElseGet(() -> options(context.getParent().orElseThrow()));
+    /** Returns the annotations of a test and of the classes around it, nearest first. */
+    private static List<KeyrumTest> annotations(ExtensionContext context) {
+        return Stream.iterate(context, Objects::nonNull, inner -> inner.getParent().orElse(null))
+                .flatMap(each -> AnnotationSupport.findAnnotation(each.getElement(), KeyrumTest.class).stream())
+                .toList();
     }
 
     /** Returns a name that is the same in each run, unlike a display name with arguments: {@code CLASS#METHOD[NUMBER]}. */

@@ -14,7 +14,7 @@ import org.junit.jupiter.api.extension.ExtendWith;
  * its {@code @BeforeEach} and {@code @AfterEach} methods can take a {@link Keyrum} parameter.
  *
  * <p>On a method, this annotation replaces {@code @Test}. On a class, it applies to all tests, including parameterized,
- * repeated and nested ones. Only the nearest annotation counts.
+ * repeated and nested ones. A role or flags that the nearest annotation omits come from the classes around it.
  */
 @Documented
 @Inherited

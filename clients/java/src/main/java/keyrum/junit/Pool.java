@@ -40,7 +40,7 @@ final class Pool {
         attachToExplorer();
         if (shared != null && shared.isExplored() && !shared.isSeeded
                 && flags.stream().anyMatch(flag -> flag.startsWith("--seed-file"))) {
-            throw new KeyrumException(
+            throw new KeyrumError(
                     "the test has seed files, but the explorer's cluster has none: pass --seed-file to `keyrum lab explore`");
         }
 

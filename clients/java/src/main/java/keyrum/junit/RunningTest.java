@@ -9,6 +9,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Assertions;
 import org.junit.jupiter.api.function.Executable;
 import org.opentest4j.TestAbortedException;
@@ -41,14 +42,15 @@ final class RunningTest {
     private boolean hasFailure;
     private volatile boolean hasEnded;
 
-    /** Takes a cluster, and begins the test in its set-up phase. */
-    RunningTest(String name, Class<?> testClass, KeyrumTest options) {
+    /** Takes a cluster, and begins the test in its set-up phase. The annotations are ordered from the method outward. */
+    RunningTest(String name, Class<?> testClass, List<KeyrumTest> annotations) {
         this.name = name;
         this.testClass = testClass;
-        role = setting(options.role(), "KEYRUM_ROLE");
-        roleSourceArn = setting(options.roleSourceArn(), "KEYRUM_ROLE_SOURCE_ARN");
-        isStrict = options.strict();
-        cluster = Pool.take(List.of(options.flags()));
+        role = setting(annotations.stream().map(KeyrumTest::role), "KEYRUM_ROLE");
+        roleSourceArn = setting(annotations.stream().map(KeyrumTest::roleSourceArn), "KEYRUM_ROLE_SOURCE_ARN");
+        isStrict = annotations.get(0).strict();
+        var flags = annotations.stream().map(each -> List.of(each.flags())).filter(each -> !each.isEmpty());
+        cluster = Pool.take(flags.findFirst().orElse(List.of()));
 
         var request = new HashMap<String, Object>(Map.of("name", name, "phase", phase, "language", "java"));
         request.put("role", role);
@@ -56,7 +58,7 @@ final class RunningTest {
         JsonObject begun;
         try {
             begun = cluster.post("test/begin", request);
-        } catch (RuntimeException error) {
+        } catch (RuntimeException | KeyrumError error) {
             Pool.discard(cluster);
             throw error;
         }
@@ -65,16 +67,16 @@ final class RunningTest {
         region = begun.getAsJsonArray("regions").get(0).getAsString();
     }
 
-    /** Returns an option's value, or else its variable's, or else null. */
-    private static String setting(String option, String variable) {
-        var value = option.isEmpty() ? System.getenv().getOrDefault(variable, "") : option;
-        return value.isEmpty() ? null : value;
+    /** Returns the first value that an option has, or else its variable's, or else null. */
+    private static String setting(Stream<String> options, String variable) {
+        var values = Stream.concat(options, Stream.ofNullable(System.getenv(variable)));
+        return values.filter(value -> !value.isEmpty()).findFirst().orElse(null);
     }
 
     /** Returns the cluster, unless it may already serve another test. */
     Cluster cluster() {
         if (hasEnded) {
-            throw new KeyrumException("the test " + name + " has ended. Use the Keyrum parameter of the current test");
+            throw new KeyrumError("the test " + name + " has ended. Use the Keyrum parameter of the current test");
         }
         return cluster;
     }
@@ -153,7 +155,7 @@ final class RunningTest {
                 try {
                     var text = send("error", facts).get("report").getAsString();
                     report = hasFailure ? report : text;
-                } catch (KeyrumException unreported) {
+                } catch (KeyrumError unreported) {
                     error.addSuppressed(unreported);
                 }
             }
@@ -177,7 +179,7 @@ final class RunningTest {
         JsonObject ended;
         try {
             ended = send("end", request);
-        } catch (RuntimeException error) {
+        } catch (RuntimeException | KeyrumError error) {
             Pool.discard(cluster);
             throw error;
         } finally {

@@ -36,7 +36,7 @@ class MethodsTest {
         var kms = new Kms(k.session("orders").endpoint(), k.region());
         kms.encrypt("order");
         assertContains(assertThrows(KmsException.class, () -> kms.call("CreateKey", Map.of())).getMessage(), "AccessDenied");
-        assertContains(assertThrows(KeyrumException.class, () -> k.session("ordres")).getMessage(), "ordres does not exist");
+        assertContains(assertThrows(KeyrumError.class, () -> k.session("ordres")).getMessage(), "ordres does not exist");
     }
 
     /** Catches a scope that clears no fault or all faults, or that fails for a fault which has already ended. */
@@ -90,8 +90,8 @@ class MethodsTest {
     /** Catches a mistake whose reason is lost. */
     @Test
     void aRejectedRequestHasTheClustersReason(Keyrum k) {
-        assertContains(assertThrows(KeyrumException.class, () -> k.calls("Decript", null)).getMessage(), "Decript");
-        assertContains(assertThrows(KeyrumException.class, () -> k.fault("outgae us-east-1")).getMessage(), "outgae");
+        assertContains(assertThrows(KeyrumError.class, () -> k.calls("Decript", null)).getMessage(), "Decript");
+        assertContains(assertThrows(KeyrumError.class, () -> k.fault("outgae us-east-1")).getMessage(), "outgae");
     }
 
     @Nested

@@ -49,6 +49,31 @@ class ReportTest {
         assertContains(run.printed(), "IdleFault#lenient:\nkeyrum: ");
     }
 
+    @KeyrumTest(role = "ordres")
+    static class MisspelledRole {
+        @KeyrumTest(strict = false)
+        void lenient(Keyrum k) {}
+    }
+
+    /** Catches a test that runs as the root user, because its own annotation hides the role of its class. */
+    @Test
+    void aMethodKeepsTheRoleOfItsClass() {
+        assertContains(Run.of(MisspelledRole.class).expect(0, 1).failures().get(0).getMessage(), "ordres");
+    }
+
+    static class MisspelledFault {
+        @KeyrumTest
+        void expectsAFailure(Keyrum k) {
+            assertThrows(Exception.class, () -> k.fault("outage us-east-1 --mode hangin"));
+        }
+    }
+
+    /** Catches a rejected fault that passes for the application's failure. */
+    @Test
+    void aRejectedFaultFailsItsTest() {
+        Run.of(MisspelledFault.class).expect(0, 1);
+    }
+
     @KeyrumTest
     static class IdleFaultInAFactory {
         @TestFactory
