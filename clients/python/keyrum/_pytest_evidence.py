@@ -40,24 +40,28 @@ def watch_errors(test: CodeType | None, on_error: Callable[[BaseException], None
         notice(caught[1])
         fill(info, caught)
 
-    def trace_test(frame: FrameType, event: str, argument: Any) -> Any:
-        frame.f_trace_lines = False
-        if event == "exception":
-            notice(argument[1])
-        return trace_test
-
-    def trace(frame: FrameType, _event: str, _argument: Any) -> Any:
-        return trace_test if frame.f_code is test else None
-
-    # Only tracing sees an `except` block. A debugger or a coverage tool keeps its own trace function.
-    if sys.gettrace() is None:
+    def trace(frame: FrameType, event: str, argument: Any) -> Any:
+        other_local = None if other is None else other(frame, event, argument)
+        # The trace function of coverage.py installs itself again whenever it sees a call.
         sys.settrace(trace)
+
+        def trace_test(frame: FrameType, event: str, argument: Any) -> Any:
+            if event == "exception":
+                notice(argument[1])
+            if other_local is not None:
+                other_local(frame, event, argument)
+            return trace_test
+
+        return trace_test if frame.f_code is test else other_local
+
+    # Only tracing sees an `except` block. The trace function of a coverage tool still gets every event.
+    other = sys.gettrace()
+    sys.settrace(trace)
     try:
         with patched(pytest.ExceptionInfo, "fill_unfilled", fill_and_notice):
             yield
     finally:
-        if sys.gettrace() is trace:
-            sys.settrace(None)
+        sys.settrace(other)
 
 
 class Comparisons:

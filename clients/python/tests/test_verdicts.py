@@ -505,7 +505,7 @@ def _configuration(pytester: pytest.Pytester) -> None:
 
 
 def record_reports(
-    pytester: pytest.Pytester, **suites: str
+    pytester: pytest.Pytester, *flags: str, **suites: str
 ) -> tuple[pytest.RunResult, dict[str, list[dict[str, Any]]]]:
     """Run suites under a disabled key, and return the result and each test's requests."""
     # No test changes a key, so none needs a reset.
@@ -516,7 +516,7 @@ def record_reports(
     with keyrum.Cluster(["us-east-1"], seed_files=[STACK]) as cluster, pytest.MonkeyPatch.context() as patch:
         ready = pytester.makefile(".json", ready=json.dumps(cluster.facts))
         patch.setenv("KEYRUM_EXPLORE_READY_FILE", str(ready))
-        result = pytester.runpytest_subprocess("--tb=no")
+        result = pytester.runpytest_subprocess("--tb=no", *flags)
     reports = json.loads((pytester.path / "reports.json").read_text())
     assert len(reports) == sum(tests.count("def test_") for tests in suites.values())
     return result, reports
@@ -571,6 +571,20 @@ def test_each_kind_of_failure_is_reported(pytester: pytest.Pytester) -> None:
     steps = [request.get("phase") or request.get("kind") or request["route"] for request in late]
     assert steps == ["body", "caught", "setup", "traceback", "failure", "invariants", "end"]
     assert (late[-1]["outcome"], late[-1]["invariants"]) == ("failed", 1)
+
+
+def test_a_caught_error_is_reported_under_coverage(pytester: pytest.Pytester) -> None:
+    """Catches a caught error that counts as swallowed under --cov, and coverage that is lost in a test's body."""
+    pytester.makepyfile(helper="def one():\n    return 1\ndef two():\n    return 2")
+    tests = """
+from helper import one, two
+def test_caught():
+    one()
+    try: encrypt(CARD)
+    except Exception: two()
+"""
+    result, reports = record_reports(pytester, "--cov=helper", "--cov-fail-under=100", test_app=tests)
+    assert (result.ret, *map(summarize, reports.values())) == (0, "caught")
 
 
 def test_the_report_does_not_depend_on_the_spelling(pytester: pytest.Pytester) -> None:
