@@ -19,7 +19,10 @@ import software.amazon.awssdk.regions.Region;
 import software.amazon.awssdk.services.kms.KmsClient;
 import software.amazon.awssdk.services.kms.model.KmsException;
 
-/** Tests the extension with the AWS SDK for Java. Debian lacks that SDK, so {@code test.sh} compiles this file without Maven. */
+/**
+ * Tests the extension with the AWS SDK for Java. Debian lacks that SDK, so {@code test.sh} compiles this file without
+ * Maven.
+ */
 @KeyrumTest
 @SuppressWarnings("try")
 class SdkTest {
@@ -45,7 +48,8 @@ class SdkTest {
     /** Catches an exception of the SDK that loses its link to the request, so that a correct test is unclear. */
     @Test
     void anExceptionNamesItsRequest(Keyrum k) {
-        var error = assertThrows(KmsException.class, () -> client(k, Duration.ofMinutes(1)).describeKey(r -> r.keyId("alias/no")));
+        var error = assertThrows(
+                KmsException.class, () -> client(k, Duration.ofMinutes(1)).describeKey(r -> r.keyId("alias/no")));
         assertEquals(List.of(error.requestId()), ErrorFacts.of(error, SdkTest.class).get("request_ids"));
 
         assertEquals(false, factsUnder(k, "outage us-east-1", Duration.ofMinutes(1)).get("unanswered"));
@@ -69,7 +73,8 @@ class SdkTest {
         @RepeatedTest(3)
         void theClientMeetsTheTestsFaults(Keyrum k) {
             kms.encrypt(r -> r.keyId("alias/orders").plaintext(SdkBytes.fromUtf8String("order")));
-            assertEquals("AccessDeniedException", assertThrows(KmsException.class, kms::createKey).awsErrorDetails().errorCode());
+            assertEquals("AccessDeniedException",
+                    assertThrows(KmsException.class, kms::createKey).awsErrorDetails().errorCode());
             try (var down = k.outage("us-east-1")) {
                 assertEquals(503, assertThrows(KmsException.class, kms::listKeys).statusCode());
             }

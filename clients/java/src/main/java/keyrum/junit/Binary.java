@@ -17,7 +17,9 @@ import java.util.List;
  * @param log the process's standard error, in an unlinked file. Unlike a pipe, a file never blocks the process.
  */
 record Binary(Process process, InputStream log) {
-    /** Starts the binary that {@code KEYRUM_BIN} names, or else {@code keyrum}, in the environment of {@code builder}. */
+    /**
+     * Starts the binary that {@code KEYRUM_BIN} names, or else {@code keyrum}, in the environment of {@code builder}.
+     */
     static Binary start(ProcessBuilder builder, List<String> arguments) throws IOException {
         var named = System.getenv("KEYRUM_BIN");
         var command = new ArrayList<>(arguments);
@@ -29,8 +31,9 @@ record Binary(Process process, InputStream log) {
             return new Binary(builder.command(command).redirectError(Redirect.to(file)).start(), log);
         } catch (IOException error) {
             log.close();
-            throw new KeyrumException("cannot start " + command.get(0) + ". Run `cargo build --release --package keyrum` in "
-                    + "the Keyrum repository, then add target/release to PATH or set KEYRUM_BIN to the binary", error);
+            throw new KeyrumException("cannot start " + command.get(0) + ". In the Keyrum repository, run "
+                    + "`cargo build --release --package keyrum`, then add target/release to PATH or set KEYRUM_BIN to "
+                    + "the binary", error);
         } finally {
             Files.delete(file.toPath());
         }

@@ -23,7 +23,8 @@ final class ClientVariables {
         }
 
         var environment = child.environment();
-        read(test.cluster(), words, environment).forEach((name, value) -> environment.compute(name, (key, old) -> value));
+        var variables = read(test.cluster(), words, environment);
+        variables.forEach((name, value) -> environment.compute(name, (key, old) -> value));
     }
 
     /** Sets the system properties that the AWS SDK prefers to these variables. {@code role} may be null. */
@@ -55,7 +56,10 @@ final class ClientVariables {
         return variables;
     }
 
-    /** Returns the SDK's system property for a variable, such as {@code aws.endpointUrlKms} for {@code AWS_ENDPOINT_URL_KMS}. */
+    /**
+     * Returns the SDK's system property for a variable, such as {@code aws.endpointUrlKms} for
+     * {@code AWS_ENDPOINT_URL_KMS}.
+     */
     private static String propertyOf(String variable) {
         var words = variable.toLowerCase(Locale.ROOT).split("_");
         return "aws." + words[1] + Arrays.stream(words).skip(2)

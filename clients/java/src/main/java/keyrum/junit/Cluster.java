@@ -48,7 +48,8 @@ final class Cluster {
         try {
             return new Cluster(Path.of(readyFile), List.of(), null);
         } catch (IOException error) {
-            throw new KeyrumException("cannot read " + readyFile + ". Outside the explorer, unset KEYRUM_EXPLORE_READY_FILE", error);
+            throw new KeyrumException("cannot read " + readyFile
+                    + ". Outside the explorer, unset KEYRUM_EXPLORE_READY_FILE", error);
         }
     }
 
@@ -126,7 +127,8 @@ final class Cluster {
             int status = connection.getResponseCode();
             JsonObject response;
             try (var stream = status < 400 ? connection.getInputStream() : connection.getErrorStream()) {
-                response = stream == null ? null : JSON.fromJson(new String(stream.readAllBytes(), UTF_8), JsonObject.class);
+                var text = stream == null ? "" : new String(stream.readAllBytes(), UTF_8);
+                response = JSON.fromJson(text, JsonObject.class);
             }
             if (response == null) {
                 throw new IOException("status " + status + " without a body");
@@ -138,12 +140,16 @@ final class Cluster {
             }
             return warn(response);
         } catch (IOException | JsonParseException error) {
-            throw new KeyrumException(method + " " + endpoint + "/_keyrum/" + route + " failed: " + error + ". Check that the "
-                    + "cluster runs, and has this package's version.\n" + (isExplored() ? "" : binary.readLog()), error);
+            throw new KeyrumException(method + " " + endpoint + "/_keyrum/" + route + " failed: " + error
+                    + ". Check that the cluster runs, and has this package's version.\n"
+                    + (isExplored() ? "" : binary.readLog()), error);
         }
     }
 
-    /** Runs a {@code keyrum} command against this cluster, in the environment of {@code builder}, and returns its result. */
+    /**
+     * Runs a {@code keyrum} command against this cluster, in the environment of {@code builder}, and returns its
+     * result.
+     */
     JsonObject command(ProcessBuilder builder, String... words) {
         var arguments = new ArrayList<>(List.of(words));
         arguments.addAll(List.of("--json", "--endpoint", endpoint));

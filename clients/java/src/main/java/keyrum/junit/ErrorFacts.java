@@ -24,7 +24,9 @@ final class ErrorFacts {
 
     private ErrorFacts() {}
 
-    /** Returns the separate failures in an exception: the members of an {@code assertAll}, and suppressed assertions. */
+    /**
+     * Returns the separate failures in an exception: the members of an {@code assertAll}, and suppressed assertions.
+     */
     static List<Throwable> members(Throwable error) {
         var members = new ArrayList<Throwable>();
         if (error instanceof MultipleFailuresError group && group.hasFailures()) {
@@ -49,7 +51,8 @@ final class ErrorFacts {
         facts.put("unanswered", chain.stream().anyMatch(ErrorFacts::isUnanswered));
         facts.put("message", message.substring(0, Math.min(message.length(), MESSAGE_LENGTH_MAX)));
         if (error instanceof AssertionFailedError failed && failed.isActualDefined() && failed.isExpectedDefined()) {
-            facts.put("compared", Arrays.asList(plain(failed.getActual().getValue()), plain(failed.getExpected().getValue())));
+            facts.put("compared",
+                    Arrays.asList(plain(failed.getActual().getValue()), plain(failed.getExpected().getValue())));
         }
         Arrays.stream(error.getStackTrace())
                 .filter(frame -> frame.getClassName().equals(testClass.getName()))
@@ -59,13 +62,14 @@ final class ErrorFacts {
     }
 
     /**
-     * Returns an exception and its causes, or nothing if one of them is an assertion. An assertion may have found harm, and
-     * a wrapper such as {@code ExecutionException} repeats its text.
+     * Returns an exception and its causes, or nothing if one of them is an assertion. An assertion may have found harm,
+     * and a wrapper such as {@code ExecutionException} repeats its text.
      */
     private static List<Throwable> chain(Throwable error) {
         var chain = new ArrayList<Throwable>();
         for (var link = error; link != null && chain.size() < CHAIN_LENGTH_MAX; link = link.getCause()) {
-            boolean isRejection = link.getCause() != null && REJECTION.matcher(String.valueOf(link.getMessage())).find();
+            boolean isRejection =
+                    link.getCause() != null && REJECTION.matcher(String.valueOf(link.getMessage())).find();
             if (link instanceof AssertionError && !isRejection) {
                 return List.of();
             }

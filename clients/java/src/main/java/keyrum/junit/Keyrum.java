@@ -33,8 +33,8 @@ public final class Keyrum {
 
     /**
      * Points the AWS clients that this JVM creates from now on at a cluster, through system properties. Call it for an
-     * application that creates its own clients or outlives a test, such as a Spring context. All tests without flags then
-     * take turns on that cluster, which is still reset for each.
+     * application that creates its own clients or outlives a test, such as a Spring context. All tests without flags
+     * then take turns on that cluster, which is still reset for each.
      *
      * <p>The AWS SDK reads the endpoint's property since version 2.28.1. An older one would call AWS.
      *
@@ -75,14 +75,16 @@ public final class Keyrum {
         return test.cluster().post("resolve", Map.of("name", name)).get("arn").getAsString();
     }
 
-    /** Fails a Region's requests with status 503, and partitions it from the other Regions, until the scope is closed. */
+    /**
+     * Fails a Region's requests with status 503, and partitions it from the other Regions, until the scope is closed.
+     */
     public Scope outage(String region) {
         return scopeOf(test.cluster().post("faults", Map.of("fault", "outage", "region", region)));
     }
 
     /**
-     * Injects any fault, given the words after {@code keyrum fault}, such as {@code outage us-east-1 --mode hanging}. Closing
-     * the scope clears the fault, or brings back a killed or paused node.
+     * Injects any fault, given the words after {@code keyrum fault}, such as {@code outage us-east-1 --mode hanging}.
+     * Closing the scope clears the fault, or brings back a killed or paused node.
      */
     public Scope fault(String words) {
         return scopeOf(test.cluster().command(new ProcessBuilder(), "fault", words));
@@ -108,12 +110,16 @@ public final class Keyrum {
         }
     }
 
-    /** Waits until every write has reached all nodes and Regions. Fails during an outage, a lag or a hold of all keys. */
+    /**
+     * Waits until every write has reached all nodes and Regions. Fails during an outage, a lag or a hold of all keys.
+     */
     public void settle() {
         test.cluster().post("settle", Map.of());
     }
 
-    /** Advances every Region's clock by whole milliseconds, and waits for the rotations and deletions that become due. */
+    /**
+     * Advances every Region's clock by whole milliseconds, and waits for the rotations and deletions that become due.
+     */
     public void advance(Duration by) {
         test.cluster().post("clock/advance", Map.of("by_ms", by.toMillis()));
     }
@@ -130,7 +136,8 @@ public final class Keyrum {
 
         var log = test.cluster().send("GET", route.toString(), null);
         if (log.get("dropped").getAsLong() > 0) {
-            throw new KeyrumException("the call log is full and has dropped " + log.get("dropped") + " calls. Split the test");
+            throw new KeyrumException("the call log is full and has dropped " + log.get("dropped")
+                    + " calls. Split the test");
         }
         return List.of(Cluster.JSON.fromJson(log.get("calls"), Call[].class));
     }
@@ -145,8 +152,8 @@ public final class Keyrum {
     }
 
     /**
-     * Runs code that only expects success. Its exception fails the test as usual, but the explorer accepts it under a lasting
-     * fault. The explorer does not see an exception that the test catches, unless it has left such a block.
+     * Runs code that only expects success. Its exception fails the test as usual, but the explorer accepts it under a
+     * lasting fault. The explorer does not see an exception that the test catches, unless it has left such a block.
      */
     public <E extends Throwable> void mayFail(Block<E> block) throws E {
         try {
@@ -158,8 +165,8 @@ public final class Keyrum {
     }
 
     /**
-     * States what must hold even when KMS fails. The check runs after the test's body, whatever its outcome, and before the
-     * {@code @AfterEach} methods. State it before the first KMS call, which may end the test.
+     * States what must hold even when KMS fails. The check runs after the test's body, whatever its outcome, and before
+     * the {@code @AfterEach} methods. State it before the first KMS call, which may end the test.
      */
     public void invariant(Executable check) {
         test.addInvariant(check);

@@ -39,7 +39,8 @@ final class KeyrumExtension implements BeforeEachCallback, BeforeTestExecutionCa
     }
 
     @Override
-    public void interceptDynamicTest(Invocation<Void> invocation, DynamicTestInvocationContext dynamic, ExtensionContext context)
+    public void interceptDynamicTest(
+            Invocation<Void> invocation, DynamicTestInvocationContext dynamic, ExtensionContext context)
             throws Throwable {
         try {
             invocation.proceed();
@@ -91,7 +92,9 @@ final class KeyrumExtension implements BeforeEachCallback, BeforeTestExecutionCa
                 .orElseGet(() -> options(context.getParent().orElseThrow()));
     }
 
-    /** Returns a name that is the same in each run, unlike a display name with arguments: {@code CLASS#METHOD[NUMBER]}. */
+    /**
+     * Returns a name that is the same in each run, unlike a display name with arguments: {@code CLASS#METHOD[NUMBER]}.
+     */
     private static String name(ExtensionContext context) {
         var id = context.getUniqueId();
         int invocation = id.lastIndexOf("/[test-template-invocation:#");

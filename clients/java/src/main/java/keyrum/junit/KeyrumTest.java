@@ -10,8 +10,8 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
 /**
- * Marks a test that gets a private Keyrum cluster, with the keys and roles of the nearest {@code keyrum.toml}. The test and
- * its {@code @BeforeEach} and {@code @AfterEach} methods can take a {@link Keyrum} parameter.
+ * Marks a test that gets a private Keyrum cluster, with the keys and roles of the nearest {@code keyrum.toml}. The test
+ * and its {@code @BeforeEach} and {@code @AfterEach} methods can take a {@link Keyrum} parameter.
  *
  * <p>On a method, this annotation replaces {@code @Test}. On a class, it applies to all tests, including parameterized,
  * repeated and nested ones. Only the nearest annotation counts.
@@ -23,7 +23,10 @@ import org.junit.jupiter.api.extension.ExtendWith;
 @Test
 @ExtendWith(KeyrumExtension.class)
 public @interface KeyrumTest {
-    /** The IAM role that the application runs as, by name or ARN. The default is {@code KEYRUM_ROLE}, or else the root user. */
+    /**
+     * The IAM role that the application runs as, by name or ARN. The default is {@code KEYRUM_ROLE}, or else the root
+     * user.
+     */
     String role() default "";
 
     /** The {@code aws:SourceArn} for the role's trust policy. The default is {@code KEYRUM_ROLE_SOURCE_ARN}. */

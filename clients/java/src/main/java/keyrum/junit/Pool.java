@@ -9,8 +9,9 @@ import java.util.function.Consumer;
 /**
  * The clusters of this JVM. Each serves one test at a time.
  *
- * <p>A test takes the oldest idle cluster with its flags, or starts one, so a serial run keeps one endpoint. Tests wait for
- * each other only if they must use the <em>shared</em> cluster: the explorer's, or the one in the JVM's system properties.
+ * <p>A test takes the oldest idle cluster with its flags, or starts one, so a serial run keeps one endpoint. Tests wait
+ * for each other only if they must use the <em>shared</em> cluster: the explorer's, or the one in the JVM's system
+ * properties.
  */
 final class Pool {
     private static final List<Cluster> clusters = new ArrayList<>();
@@ -40,8 +41,8 @@ final class Pool {
         attachToExplorer();
         if (shared != null && shared.isExplored() && !shared.isSeeded
                 && flags.stream().anyMatch(flag -> flag.startsWith("--seed-file"))) {
-            throw new KeyrumException(
-                    "the test has seed files, but the explorer's cluster has none: pass --seed-file to `keyrum lab explore`");
+            throw new KeyrumException("the test has seed files, but the explorer's cluster has none: "
+                    + "pass --seed-file to `keyrum lab explore`");
         }
 
         while (shared != null && (shared.isExplored() || flags.isEmpty())) {
@@ -77,7 +78,10 @@ final class Pool {
         giveBack(cluster);
     }
 
-    /** Runs an action on the shared cluster, while no other thread's test can disturb it. The first call selects that cluster. */
+    /**
+     * Runs an action on the shared cluster, while no other thread's test can disturb it. The first call selects that
+     * cluster.
+     */
     static void withShared(Consumer<Cluster> action) {
         var own = takenByThisThread();
         if (own != null && share(own)) {

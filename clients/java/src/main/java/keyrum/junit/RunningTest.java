@@ -13,7 +13,9 @@ import org.junit.jupiter.api.Assertions;
 import org.junit.jupiter.api.function.Executable;
 import org.opentest4j.TestAbortedException;
 
-/** Reports the life of one test through the test protocol. The cluster judges these facts, and words what is printed. */
+/**
+ * Reports the life of one test through the test protocol. The cluster judges these facts, and words what is printed.
+ */
 final class RunningTest {
     private record Invariant(String name, Executable check) {}
 
@@ -168,7 +170,10 @@ final class RunningTest {
         }
     }
 
-    /** Ends the test, gives back its cluster and prints its report. Throws an assertion error if a notice fails the test. */
+    /**
+     * Ends the test, gives back its cluster and prints its report. Throws an assertion error if a notice fails the
+     * test.
+     */
     synchronized void end() {
         var request = new HashMap<String, Object>(Map.of("outcome", outcome, "invariants", invariants.size()));
         request.put("strict", isStrict ? null : false);

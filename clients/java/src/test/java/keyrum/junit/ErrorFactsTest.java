@@ -17,7 +17,8 @@ import org.junit.jupiter.api.function.Executable;
 
 /** Tests the facts on which the explorer calls a failure safe. */
 class ErrorFactsTest {
-    private final RuntimeException kmsError = new RuntimeException("down (Service: Kms, Status Code: 503, Request ID: 1a-2b)");
+    private final RuntimeException kmsError =
+            new RuntimeException("down (Service: Kms, Status Code: 503, Request ID: 1a-2b)");
     private final Executable failingCall = () -> {
         throw kmsError;
     };

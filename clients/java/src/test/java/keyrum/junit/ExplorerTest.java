@@ -50,7 +50,8 @@ class ExplorerTest {
     void findsAFallbackToPlaintext() throws Exception {
         var output = explore(PlaintextFallback.class, 1);
         assertContains(output, "HARM 1");
-        assertContains(output.lines().filter(line -> line.startsWith("Finding 1")).toList().toString(), "ExplorerTest.java:");
+        assertContains(
+                output.lines().filter(line -> line.startsWith("Finding 1")).toList().toString(), "ExplorerTest.java:");
     }
 
     @KeyrumTest
@@ -91,7 +92,10 @@ class ExplorerTest {
         }
     }
 
-    /** Catches a correct test that is not safe, an explored set-up or invariant, and parallel tests that do not take turns. */
+    /**
+     * Catches a correct test that is not safe, an explored set-up or invariant, and parallel tests that do not take
+     * turns.
+     */
     @Test
     void aCorrectTestIsSafe() throws Exception {
         var output = explore(Correct.class, 0);

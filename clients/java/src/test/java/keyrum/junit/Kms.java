@@ -11,7 +11,9 @@ import java.net.URI;
 import java.util.Base64;
 import java.util.Map;
 
-/** A KMS client without retries or a signature. Its exceptions have the AWS SDK's form, which {@code SdkTest} checks. */
+/**
+ * A KMS client without retries or a signature. Its exceptions have the AWS SDK's form, which {@code SdkTest} checks.
+ */
 record Kms(URI endpoint, String region) {
     static final class KmsException extends RuntimeException {
         private static final long serialVersionUID = 1;
@@ -27,7 +29,8 @@ record Kms(URI endpoint, String region) {
 
     String encrypt(String text) {
         var plaintext = Base64.getEncoder().encodeToString(text.getBytes(UTF_8));
-        return call("Encrypt", Map.of("KeyId", "alias/orders", "Plaintext", plaintext)).get("CiphertextBlob").getAsString();
+        var response = call("Encrypt", Map.of("KeyId", "alias/orders", "Plaintext", plaintext));
+        return response.get("CiphertextBlob").getAsString();
     }
 
     String decrypt(String ciphertext) {

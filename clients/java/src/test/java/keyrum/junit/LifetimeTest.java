@@ -82,7 +82,8 @@ class LifetimeTest {
             endpoints.add(k.endpoint());
             try (var down = k.outage("us-east-1")) {
                 staleFault.close();
-                assertContains(assertThrows(KeyrumException.class, () -> stale.fault("heal")).getMessage(), "has ended");
+                assertContains(
+                        assertThrows(KeyrumException.class, () -> stale.fault("heal")).getMessage(), "has ended");
                 assertThrows(KmsException.class, () -> new Kms(k).encrypt("order"));
                 new Kms(k.endpoint(), "eu-west-1").encrypt("order");
             }

@@ -35,8 +35,10 @@ class MethodsTest {
     void aSessionHasItsRolesRights(Keyrum k) {
         var kms = new Kms(k.session("orders").endpoint(), k.region());
         kms.encrypt("order");
-        assertContains(assertThrows(KmsException.class, () -> kms.call("CreateKey", Map.of())).getMessage(), "AccessDenied");
-        assertContains(assertThrows(KeyrumException.class, () -> k.session("ordres")).getMessage(), "ordres does not exist");
+        assertContains(
+                assertThrows(KmsException.class, () -> kms.call("CreateKey", Map.of())).getMessage(), "AccessDenied");
+        assertContains(
+                assertThrows(KeyrumException.class, () -> k.session("ordres")).getMessage(), "ordres does not exist");
     }
 
     /** Catches a scope that clears no fault or all faults, or that fails for a fault which has already ended. */
@@ -72,7 +74,8 @@ class MethodsTest {
     @Test
     void settleAndAdvanceCompletePendingWork(Keyrum k) {
         var kms = new Kms(k);
-        var key = kms.call("CreateKey", Map.of("MultiRegion", true)).getAsJsonObject("KeyMetadata").get("KeyId").getAsString();
+        var created = kms.call("CreateKey", Map.of("MultiRegion", true));
+        var key = created.getAsJsonObject("KeyMetadata").get("KeyId").getAsString();
         kms.call("ReplicateKey", Map.of("KeyId", key, "ReplicaRegion", "eu-west-1"));
         k.settle();
 

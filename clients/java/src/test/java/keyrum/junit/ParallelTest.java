@@ -71,7 +71,8 @@ class ParallelTest {
     @Test
     void everyTestFailsWithoutAFailover() {
         for (int count = 0; count < RUNS; count++) {
-            run(false).expect(0, 24).failures().forEach(failure -> assertContains(failure.toString(), "Status Code: 503"));
+            run(false).expect(0, 24).failures().forEach(
+                    failure -> assertContains(failure.toString(), "Status Code: 503"));
         }
     }
 }

@@ -53,14 +53,16 @@ class ReportTest {
     static class IdleFaultInAFactory {
         @TestFactory
         List<DynamicTest> tests(Keyrum k) {
-            return List.of(dynamicTest("idle", () -> k.outage("us-east-1")), dynamicTest("aborted", () -> assumeTrue(false)));
+            return List.of(
+                    dynamicTest("idle", () -> k.outage("us-east-1")), dynamicTest("aborted", () -> assumeTrue(false)));
         }
     }
 
     /** Catches an aborted dynamic test that hides the notices of the others. */
     @Test
     void anIdleFaultFailsItsFactory() {
-        assertContains(Run.of(IdleFaultInAFactory.class).expect(1, 1).failures().get(0).getMessage(), "affected nothing");
+        assertContains(
+                Run.of(IdleFaultInAFactory.class).expect(1, 1).failures().get(0).getMessage(), "affected nothing");
     }
 
     static class MissingAlias {
@@ -127,10 +129,14 @@ class ReportTest {
         }
     }
 
-    /** Catches a failure outside a plain test body that gets no report, and a {@code mayFail} that swallows its exception. */
+    /**
+     * Catches a failure outside a plain test body that gets no report, and a {@code mayFail} that swallows its
+     * exception.
+     */
     @Test
     void everyFailureGetsItsCause() {
-        for (var sample : List.of(FailedSetup.class, FailedCleanup.class, FailedDynamicTest.class, FailedMayFail.class)) {
+        for (var sample : List.of(
+                FailedSetup.class, FailedCleanup.class, FailedDynamicTest.class, FailedMayFail.class)) {
             assertContains(Run.of(sample).expect(0, 1).printed(), "keyrum cause:");
         }
     }
@@ -185,7 +191,12 @@ class ReportTest {
     /** Catches a mistake in the set-up that passes, hangs or loses its reason. */
     @Test
     void aMistakeHasItsReason() {
-        Map.of(UnknownRole.class, "ordres does not exist", UnknownFlag.class, "--no-such-flag", ClusterBeforeAll.class, "@BeforeEach")
-                .forEach((sample, reason) -> assertContains(Run.of(sample).expect(0, 1).failures().get(0).getMessage(), reason));
+        assertContains(failureOf(UnknownRole.class), "ordres does not exist");
+        assertContains(failureOf(UnknownFlag.class), "--no-such-flag");
+        assertContains(failureOf(ClusterBeforeAll.class), "@BeforeEach");
+    }
+
+    private static String failureOf(Class<?> sample) {
+        return Run.of(sample).expect(0, 1).failures().get(0).getMessage();
     }
 }

@@ -17,7 +17,9 @@ import org.junit.platform.launcher.core.LauncherFactory;
 import org.junit.platform.launcher.listeners.SummaryGeneratingListener;
 import org.junit.platform.launcher.listeners.TestExecutionSummary.Failure;
 
-/** The result of running sample tests, which may be meant to fail. Samples are static nested classes, which Maven skips. */
+/**
+ * The result of running sample tests, which may be meant to fail. Samples are static nested classes, which Maven skips.
+ */
 record Run(long passed, List<Throwable> failures, String printed) {
     static Run of(Class<?>... samples) {
         return of(Map.of(), samples);
@@ -26,7 +28,8 @@ record Run(long passed, List<Throwable> failures, String printed) {
     static Run inParallel(int threads, Class<?>... samples) {
         var prefix = "junit.jupiter.execution.parallel.";
         return of(Map.of(prefix + "enabled", "true", prefix + "mode.default", "concurrent",
-                prefix + "config.strategy", "fixed", prefix + "config.fixed.parallelism", String.valueOf(threads)), samples);
+                prefix + "config.strategy", "fixed", prefix + "config.fixed.parallelism", String.valueOf(threads)),
+                samples);
     }
 
     private static Run of(Map<String, String> configuration, Class<?>... samples) {
