@@ -92,7 +92,8 @@ def main() -> None:
         binary = module / "bench.test"
         shutil.copy(BENCHES / "go" / "round_trip_test.go", module)
         subprocess.run([BENCHES.parent / "clients" / "go" / "sdk.sh", module], stdout=sys.stderr, check=True)
-        subprocess.run(["go", "test", "-c", "-o", binary], cwd=module, stdout=sys.stderr, check=True)
+        build = ["go", "test", "-c", "-o", str(binary)]
+        subprocess.run(build, cwd=module, stdout=sys.stderr, check=True)
 
         for _ in range(TURNS):
             for server in ("keyrum", "moto"):
