@@ -40,6 +40,8 @@ type Cluster struct {
 	credentials credentials
 	// parent is the open test whose cluster this one shares.
 	parent *Cluster
+	// callsBefore is the number of the last call before a subtest began.
+	callsBefore uint64
 
 	// mustFail is whether the test has to fail when it ends. See [Cluster.stop].
 	mustFail atomic.Bool
@@ -111,13 +113,14 @@ func New(t testing.TB, settings ...Option) *Cluster {
 	return c
 }
 
-// For returns the same cluster, in its current state, for a subtest. The result's methods stop the subtest instead of
-// its parent, and its faults end with the subtest. Parallel subtests that inject faults each need [New] instead.
+// For returns the same cluster, in its current state, for a serial subtest. The result's methods stop the subtest
+// instead of its parent, its faults end with the subtest, and its calls begin here. A parallel subtest needs [New].
 func (c *Cluster) For(t testing.TB) *Cluster {
 	t.Helper()
 	sub := &Cluster{t: t, server: c.server, options: c.options, parent: c}
 	sub.check(sub.begin())
 	t.Cleanup(sub.end)
+	sub.skipEarlierCalls()
 	return sub
 }
 

@@ -51,19 +51,27 @@ func TestAnIdleClusterIsResetAndReused(t *testing.T) {
 	}
 }
 
-// Catches a subtest that loses its parent's state, and a fault that outlives its subtest.
+// Catches a subtest that loses its parent's state or lists its calls, and a fault that outlives its subtest.
 func TestASubtestSharesTheCluster(t *testing.T) {
-	k := keyrumtest.New(t)
-	k.Must(callKMS(k, k.Region, "ListKeys", `{}`))
+	k := keyrumtest.New(t, keyrumtest.Flags("--seed-file=testdata/keys.yaml"))
+	k.Must(callKMS(k, k.Region, "CreateAlias",
+		`{"AliasName": "alias/parent", "TargetKeyId": "00000000-0000-4000-8000-000000000001"}`))
+	const key = `{"KeyId": "alias/parent"}`
 
-	t.Run("outage", func(t *testing.T) {
-		k := k.For(t)
-		k.Outage(k.Region)
-		if callKMS(k, k.Region, "ListKeys", `{}`) == nil || len(k.Calls("", k.Region)) != 2 {
-			t.Errorf("expected the parent's call and a failed one, but got %+v", k.Calls("", ""))
-		}
-	})
-	k.Must(callKMS(k, k.Region, "ListKeys", `{}`))
+	for range 2 {
+		t.Run("", func(t *testing.T) {
+			k := k.For(t)
+			k.Must(callKMS(k, k.Region, "DescribeKey", key))
+			k.Outage(k.Region)
+			callKMS(k, k.Region, "DescribeKey", key)
+			if calls := k.Calls("", k.Region); len(calls) != 2 || calls[1].Status != 503 {
+				t.Errorf("expected only this subtest's two calls, but got %+v", calls)
+			}
+		})
+	}
+	if calls := k.Calls("", ""); len(calls) != 5 {
+		t.Errorf("expected the calls of the test and its subtests, but got %+v", calls)
+	}
 }
 
 // Catches a Clear that leaves a node down, because such a fault has no number.

@@ -2,12 +2,13 @@ package keyrumtest
 
 import (
 	"net/url"
+	"slices"
 	"time"
 )
 
 // A Call is a KMS request that the cluster has received. It contains no secrets.
 type Call struct {
-	// Number is the call's position in the test, from 1.
+	// Number is the call's position since [New], from 1.
 	Number    uint64
 	Operation string
 	Region    string
@@ -28,8 +29,15 @@ type Call struct {
 }
 
 // Calls returns the test's KMS calls, oldest first. An empty operation or Region selects all.
+//
+// Under the explorer, it fails a subtest that shares its parent's cluster.
 func (c *Cluster) Calls(operation, region string) []Call {
 	c.t.Helper()
+	if c.parent != nil && c.isExplored() {
+		c.t.Fatal("keyrum: under the explorer, a subtest's calls cannot be told from its parent's: " +
+			"call New only in the subtests, or pass keyrumtest.NoExplore() to it")
+	}
+
 	query := url.Values{}
 	for name, value := range map[string]string{"operation": operation, "region": region} {
 		if value != "" {
@@ -47,7 +55,21 @@ func (c *Cluster) Calls(operation, region string) []Call {
 	if log.Dropped > 0 {
 		c.t.Fatalf("keyrum: the call log is full and has dropped %d older calls: make fewer in one test", log.Dropped)
 	}
-	return log.Calls
+	return slices.DeleteFunc(log.Calls, func(call Call) bool { return call.Number <= c.callsBefore })
+}
+
+// skipEarlierCalls hides the calls so far from [Cluster.Calls]. It leaves the explorer's list unread, because the explorer
+// skips the calls that a test has listed.
+func (c *Cluster) skipEarlierCalls() {
+	c.t.Helper()
+	if c.isExplored() {
+		return
+	}
+	var log struct{ Calls []Call }
+	c.check(c.server.send("GET", "calls", nil, &log))
+	for _, call := range log.Calls {
+		c.callsBefore = max(c.callsBefore, call.Number)
+	}
 }
 
 // Settle waits until all writes have reached every node and Region, so that a new replica is ready, for example. It

@@ -44,6 +44,10 @@ func (c *Cluster) Fault(words string) *Fault {
 
 func (c *Cluster) newFault(response injected) *Fault {
 	c.t.Helper()
+	// A notice names only the number, and comes when the outermost test ends.
+	if response.Number != 0 {
+		c.t.Logf("keyrum: injected fault %d", response.Number)
+	}
 	c.log(response.Note)
 	c.log(response.Warning)
 	fault := &Fault{Number: response.Number, cluster: c, node: response.Node}

@@ -29,6 +29,7 @@ func TestVerdicts(t *testing.T) {
 		{"TestErrorAfterMust", "key-disabled", 1, " unclear "},
 		{"TestPanicAfterMust", "key-disabled", 1, " unclear "},
 		{"TestIgnoredError", "key-disabled", 1, " HARM 1 "},
+		{"TestCallsInSubtest", "key-disabled", 1, "cannot be told from its parent's"},
 		{"TestOnlySetup", "key-disabled", 1, "made no KMS call"},
 		{"TestMust", "no-such-fault", 1, "invalid value"},
 	} {

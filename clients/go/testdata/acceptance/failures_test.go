@@ -34,8 +34,9 @@ func TestParallelPackages(t *testing.T) {
 func TestAFailureNamesItsCause(t *testing.T) {
 	for name, texts := range map[string][]string{
 		"TestIdleFault":                 {"ThrottlingException", "keyrumtest.Strict(false)"},
+		"TestIdleFaultInSubtest":        {"keyrum: injected fault 1", "keyrumtest.Strict(false)"},
 		"TestMissingAlias":              {"keyrum cause:", "NotFoundException", "It would succeed in us-east-1"},
-		"TestFatalDuringOutage":         {"keyrum last request:", "fault 1"},
+		"TestFatalDuringOutage":         {"keyrum last request:", "(fault 1)"},
 		"TestBrokenInvariant":           {"the invariant at failures_test.go:", "hold: the ledger is short"},
 		"TestSkipAfterAnErrorInMayFail": {"the order is missing"},
 		"TestUnknownRole":               {"The role apq does not exist"},

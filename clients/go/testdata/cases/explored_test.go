@@ -75,6 +75,12 @@ func TestMustInSubtests(t *testing.T) {
 	t.Run("own", func(t *testing.T) { keyrumtest.New(t, keyrumtest.NoExplore()) })
 }
 
+func TestCallsInSubtest(t *testing.T) {
+	k := keyrumtest.New(t)
+	k.Must(seal(t.Context(), k))
+	t.Run("counts", func(t *testing.T) { k.For(t).Calls("", "") })
+}
+
 func TestMayFail(t *testing.T) {
 	k := keyrumtest.New(t)
 	k.MayFail(func(t testing.TB) {

@@ -25,6 +25,11 @@ func TestIdleFault(t *testing.T) {
 	k.Must(seal(t.Context(), k))
 }
 
+func TestIdleFaultInSubtest(t *testing.T) {
+	k := keyrumtest.New(t)
+	t.Run("idle", func(t *testing.T) { k.For(t).Outage("eu-west-1") })
+}
+
 func TestMissingAlias(t *testing.T) {
 	k := keyrumtest.New(t)
 	us, eu := orders.Client(k, "us-east-1"), orders.Client(k, "eu-west-1")
