@@ -27,7 +27,8 @@ final class KeyrumExtension implements BeforeEachCallback, BeforeTestExecutionCa
     @Override
     public void beforeEach(ExtensionContext context) {
         var testClass = context.getRequiredTestMethod().getDeclaringClass();
-        context.getStore(NAMESPACE).put(RunningTest.class, new RunningTest(name(context), testClass, annotations(context)));
+        var test = new RunningTest(name(context), testClass, annotations(context));
+        context.getStore(NAMESPACE).put(RunningTest.class, test);
     }
 
     @Override

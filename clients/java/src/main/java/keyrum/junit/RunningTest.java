@@ -44,7 +44,7 @@ final class RunningTest {
     private boolean hasFailure;
     private volatile boolean hasEnded;
 
-    /** Takes a cluster, and begins the test in its set-up phase. The annotations are ordered from the method outward. */
+    /** Takes a cluster, and begins the test in its set-up phase. The nearest annotation is the first. */
     RunningTest(String name, Class<?> testClass, List<KeyrumTest> annotations) {
         this.name = name;
         this.testClass = testClass;
