@@ -55,10 +55,11 @@ impl ClusterSpec {
 
     fn topology_toml(&self) -> String {
         let mut text = format!(
-            "port = 0\ncredentials = {:?}\ntest_clock = {}\nsnapshot_entries = {}\n{}\n",
-            self.credentials, self.test_clock, self.snapshot_entries, self.extra_config
+            "port = 0\ncredentials = {:?}\ntest_clock = {}\nsnapshot_entries = {}\n",
+            self.credentials, self.test_clock, self.snapshot_entries
         );
         text.extend(self.require_waits.map(|is_on| format!("require_waits = {is_on}\n")));
+        writeln!(text, "{}", self.extra_config).expect("writing to a String cannot fail");
         for (number, (name, nodes)) in (1..).zip(&self.regions) {
             let node = |id| {
                 if self.distinct_addresses {
