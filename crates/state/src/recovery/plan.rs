@@ -186,7 +186,9 @@ impl<'s> Members<'s> {
         match &member.family.transition {
             Transition::Requested { to, .. } => is_reachable(to) || self.planner.removed.contains(to),
             Transition::Settled => {
-                let is_rotating = member.pending.is_some() && member.family.roster.keys().all(is_reachable);
+                // Without replicas, a rotation needs no message: the leader completes it after its wait.
+                let roster = &member.family.roster;
+                let is_rotating = member.pending.is_some() && roster.len() > 1 && roster.keys().all(is_reachable);
                 is_rotating || matches!(member.state, KeyState::Creating | KeyState::Updating)
             }
             Transition::Reserved { .. } | Transition::SteppedDown | Transition::Recovering { .. } => true,
