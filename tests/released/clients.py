@@ -60,7 +60,7 @@ RUST_FRAMES: dict[str, str | None] = {
     "Assert that keys survive the loss of a Region": "failover.rs.txt",
     "Find the failures that break a test": "explored.rs.txt",
 }
-# The changelog's upgrade step for an explored Rust test, which hands its KMS errors to `must` instead of returning them.
+# The changelog's upgrade step for an explored Rust test, which hands its KMS errors to `must`.
 RETURNED_ERROR = re.compile(r"(let (?:ciphertext|decrypted) = )(.*\.send\(\)\.await)\?")
 # The crates that the Rust examples and their frames use.
 RUST_LIBRARIES = ["aws_sdk_kms", "aws_smithy_http_client", "keyrum", "tokio"]

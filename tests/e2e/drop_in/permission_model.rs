@@ -17,8 +17,8 @@ use super::{call, control, small_cluster, write_file};
 const STEPS: usize = 400;
 const HOME: &str = "us-east-1";
 const REGIONS: [&str; 2] = [HOME, "eu-west-1"];
-/// The names with their kinds, spelled as in IAM's operations.
-const NAMES: [Name; 5] = [("Role", "a"), ("Role", "b"), ("Role", "c"), ("User", "u"), ("User", "v")];
+/// The names with their kinds, spelled as in IAM's operations. No role counts as a misspelling of another.
+const NAMES: [Name; 5] = [("Role", "api"), ("Role", "batch"), ("Role", "cron"), ("User", "u"), ("User", "v")];
 
 const LINKED_ROLE: Name = ("Role", "AWSServiceRoleForECS");
 

@@ -83,7 +83,8 @@ fn other_texts(name: &str, text: &str) -> Vec<String> {
         "*" | ACCOUNT | PARTNER => one("444455556666"),
         _ if text.starts_with("kms:") => one("kms:Sign"),
         _ if text.contains(HERE) => vec![text.replace(HERE, LOST), text.replace(HERE, REGIONS[2])],
-        _ => one(&format!("{text}x")),
+        // A role that differs in one letter would be rejected as a misspelling.
+        _ => one(&format!("{text}xy")),
     }
 }
 
