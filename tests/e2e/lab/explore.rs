@@ -231,32 +231,34 @@ fn only_the_command_runs_as_the_role() {
     assert_eq!(exploration.verdict(0, "reset"), "passed", "{}", exploration.text);
 }
 
-/// Catches a plain command's failure that passes without evidence, an unclear case that fails an exploration with a
-/// check, a default that is not strict, and a report that lacks the failure or does not begin with the remedy.
+/// Catches a plain command's failure that passes without evidence, or is unclear despite a check, and a report that
+/// lacks the failure or does not begin with the remedy.
 #[test]
 fn the_failure_of_a_plain_command_is_unclear() {
     let directory = tempfile::tempdir().unwrap();
     let script = "kms CreateKey {} >/dev/null || { echo 'orders_test.go:18: no key'; exit 1; }";
     // The flag may be repeated.
-    for (flags, code) in [(&[][..], 3), (&["--strict", "--strict=false"], 0)] {
-        let exploration = explore(directory.path(), &[flags, &["--check=true", "--fault=outage"]].concat(), script);
-        assert_eq!(exploration.code, code, "{flags:?}: {}", exploration.text);
+    for flags in [&[][..], &["--strict", "--strict=false"]] {
+        let exploration = explore(directory.path(), &[flags, &["--fault=outage"]].concat(), script);
+        assert_eq!(exploration.code, 3, "{flags:?}: {}", exploration.text);
         assert_eq!(exploration.verdict(0, "outage"), "unclear", "{flags:?}");
         let replay = exploration.json["calls"][0]["cases"]["outage"]["replay"].as_str().unwrap();
-        assert_eq!(replay.contains("--strict=false"), code == 0, "{replay}");
+        assert_eq!(replay.contains("--strict=false"), !flags.is_empty(), "{replay}");
 
         let text = &exploration.text;
         assert!(
             text.contains("  | orders_test.go:18: no key") && text.contains(&format!("Replay: {replay}")),
             "{text}"
         );
-        assert_eq!(text.lines().take(2).any(|line| line.contains("pass --may-fail")), code == 3, "{text}");
+        assert!(text.lines().take(2).any(|line| line.contains("pass --may-fail")), "{text}");
     }
 
-    let declared = explore(directory.path(), &["--may-fail", "--fault=outage"], script);
-    let case = &declared.json["calls"][0]["cases"]["outage"];
-    assert_eq!((declared.code, case["verdict"].as_str()), (0, Some("no-failover")), "{}", declared.text);
-    assert!(case["replay"].as_str().unwrap().contains("--may-fail"), "{case}");
+    for flags in [&["--may-fail"][..], &["--check", "true"]] {
+        let declared = explore(directory.path(), &[flags, &["--fault=outage"]].concat(), script);
+        let case = &declared.json["calls"][0]["cases"]["outage"];
+        assert_eq!((declared.code, case["verdict"].as_str()), (0, Some("no-failover")), "{}", declared.text);
+        assert!(case["replay"].as_str().unwrap().contains(flags[0]), "{case}");
+    }
 }
 
 /// A test package for Bash, written from `docs/reference/test-protocol.md`. `route NAME BODY` prints the response, `tell

@@ -7,7 +7,8 @@
 //! 3. It has compared the code or message of such an error, which the test had caught.
 //! 4. It has compared an HTTP status of success with one of an error, and an invariant or the check has passed.
 //!
-//! A *plain command* reports no tests, so only `--may-fail` makes its failure safe. Output is never evidence.
+//! A *plain command* reports no tests, so only `--may-fail` or a passed check makes its failure safe. Output is never
+//! evidence.
 
 use keyrum_control::test_protocol::{ErrorKind, Language};
 use serde_json::Value;
@@ -96,6 +97,8 @@ impl VerdictRules<'_> {
 
         let faulted_test = run.observations.faulted_call.and_then(|position| run.observations.tests.test_of(position));
         let reason = match tests {
+            // As with an error status in rule 4, the check has looked for the harm that the user fears.
+            [] if self.options.check.is_some() && !run.has_timed_out() => return None,
             [] => Reason::PlainCommand,
             _ if run.has_timed_out() => Reason::Timeout,
             _ => Reason::NoError,
