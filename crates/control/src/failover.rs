@@ -10,7 +10,7 @@ use keyrum_endpoint::forward::Marker;
 use keyrum_failover::{CheckError, Cluster, RecordedCalls, Unreachable};
 pub use keyrum_failover::{
     DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PREDICTED_POLICIES, Place, Report,
-    Request, Source, Status, UnknownValue,
+    Request, Source, Status, UnknownValue, consumer,
 };
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::faults::{Fault, FaultScope};

@@ -27,6 +27,7 @@ mod attempt;
 mod clients;
 mod cohorts;
 mod compare;
+pub mod consumer;
 mod control_policies;
 mod data_copies;
 mod derive;
@@ -139,6 +140,8 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
             | Note::InventedKeyId { .. }
             | Note::UndefinedKey(_)
             | Note::GuessedAccount(_)
+            | Note::Consumer(_)
+            | Note::WithoutConsumers { .. }
             | Note::PredictedPolicies => {}
         }
     }

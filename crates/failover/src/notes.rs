@@ -11,6 +11,8 @@ use keyrum_state::{StackResource, Stacks};
 use keyrum_types::{AccountId, Region};
 use serde::{Deserialize, Serialize};
 
+use crate::consumer::Consumer;
+
 /// The start of the name of a note's entry.
 const ENTRY_PREFIX: &str = "note:";
 
@@ -48,12 +50,19 @@ pub enum Note {
         /// The name that its gap would have.
         name: String,
     },
-    /// A service copies data to another Region.
+    /// The form in which 2.0.0 stored a copy of data. The loaders now store a [`Consumer`] for each end.
     DataCopy(DataCopy),
     /// The form in which 1.10.0 stored the gap [`PREDICTED_POLICIES`]. [`Note::of_entry`] returns that gap instead.
     PredictedPolicies,
     /// A state's role lists policies that its last apply may have destroyed.
     ListedPolicies(ListedPolicies),
+    /// A resource names a key, or is one end of a copy of data.
+    Consumer(Box<Consumer>),
+    /// A file cannot show which resources use its keys, because it is an export of KMS or IAM.
+    WithoutConsumers {
+        /// The file's path.
+        file: String,
+    },
 }
 
 /// The policies that only a role's own attributes list, although its others are resources of their own.
