@@ -263,5 +263,6 @@ pub(crate) fn without_key(diagnosis: Diagnosis, gap: Option<&Gap>) -> Vec<Findin
 /// Returns the result for a lost Region whose state could not be read. `Report::conclude` fills in its summary.
 pub(crate) fn unreadable_outage(lost: &Region) -> Outage {
     let findings = without_key(unreachable(lost, format!("the keys of {lost} could not be read")), None);
-    Outage { lost: lost.clone(), summary: String::new(), keys: Vec::new(), findings, warnings: Vec::new() }
+    let (keys, copies, warnings) = Default::default();
+    Outage { lost: lost.clone(), summary: String::new(), keys, copies, findings, warnings }
 }

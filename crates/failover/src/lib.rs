@@ -29,6 +29,7 @@ mod cohorts;
 mod compare;
 pub mod consumer;
 mod control_policies;
+mod copy_result;
 mod data_copies;
 mod derive;
 mod diagnose;
@@ -75,6 +76,7 @@ use keyrum_server::client_context::ClientCondition;
 use keyrum_state::{Stacks, State};
 use keyrum_types::{Region, UnixMillis};
 
+pub use copy_result::{CopyEnd, CopyResult};
 pub use notes::{
     DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PREDICTED_POLICIES, Source,
     UnknownValue,

@@ -51,7 +51,8 @@ impl OutageCheck<'_> {
 
         // `Report::conclude` fills in the summary.
         let findings = findings.finish(self.lost.interner);
-        Outage { lost: self.lost.region().clone(), summary: String::new(), keys, findings, warnings: Vec::new() }
+        let (copies, warnings) = Default::default();
+        Outage { lost: self.lost.region().clone(), summary: String::new(), keys, copies, findings, warnings }
     }
 
     /// Repeats the check in changed copies of the Regions. Returns `None` if the lost Region is not among them.

@@ -6,6 +6,7 @@
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
+use crate::copy_result::CopyResult;
 use crate::kind::Kind;
 use crate::notes::Source;
 use crate::probe::Probe;
@@ -73,6 +74,9 @@ pub struct Outage {
     pub summary: String,
     /// The selected keys of that Region, worst first.
     pub keys: Vec<KeyResult>,
+    /// The copies of data that have an end in that Region, worst first.
+    #[serde(default)]
+    pub copies: Vec<CopyResult>,
     /// One finding for each cause.
     pub findings: Vec<Finding>,
     /// The findings about replica secrets under the default key. They affect no status.
