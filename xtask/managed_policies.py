@@ -12,7 +12,10 @@ from typing import Any
 
 OPERATIONS = """Decrypt Encrypt GenerateDataKey GenerateDataKeyWithoutPlaintext ReEncryptFrom ReEncryptTo Sign Verify
 GetPublicKey GenerateDataKeyPair GenerateDataKeyPairWithoutPlaintext GenerateMac VerifyMac DeriveSharedSecret
-CreateGrant"""
+CreateGrant DescribeKey"""
+
+# The operations that have a word of their own in place of "regional".
+REGIONAL_WORDS = {"CreateGrant": "regional-grants", "DescribeKey": "regional-describe"}
 
 # The parts of a statement that can treat the members of a multi-Region key differently.
 REGIONAL = re.compile(r'"deny"|resourcetag|alias(es)?":|region|sourcevpc|sourceip|\b[a-z]{2}-[a-z-]+-\d', re.IGNORECASE)
@@ -43,7 +46,7 @@ def main() -> None:
             words |= operations
             scope = [statement.get(element) for element in ("Effect", "Resource", "NotResource", "Condition")]
             if operations and REGIONAL.search(json.dumps(scope)):
-                words |= {"regional-grants" if name == "CreateGrant" else "regional" for name in operations}
+                words |= {REGIONAL_WORDS.get(name, "regional") for name in operations}
         print(name, *sorted(words))
 
 

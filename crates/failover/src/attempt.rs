@@ -52,11 +52,14 @@ impl<'a> Attempt<'a> {
         decisions.filter(|(side, _)| side.region() == survivor.regional.region())
     }
 
-    /// Returns the survivor's obstacle, unless the use is GetPublicKey, which works on a disabled key.
+    /// Returns the survivor's obstacle, unless the use works despite it: GetPublicKey on a disabled key, or DescribeKey on
+    /// any.
     pub(crate) fn obstacle<'s>(&self, survivor: &'s Survivor<'_>) -> Option<&'s Diagnosis> {
-        // GetPublicKey is alone in its class, so this exempts no other operation.
-        let is_get_public_key = self.usage.operations.has(GrantOperation::GetPublicKey);
-        let is_exempt = is_get_public_key && survivor.regional.key.state == KeyState::Disabled;
+        // Both are alone in their classes, so this exempts no other operation.
+        let is_exempt = match self.usage.operations.first() {
+            GrantOperation::GetPublicKey => survivor.regional.key.state == KeyState::Disabled,
+            operation => operation == GrantOperation::DescribeKey,
+        };
         if is_exempt { None } else { survivor.obstacle.as_ref() }
     }
 

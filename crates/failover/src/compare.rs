@@ -101,9 +101,17 @@ impl Comparison<'_> {
     pub(crate) fn uses(&self, operations: Operations, cache: &mut Cache) -> Rc<[Use]> {
         let find_uses = || -> Rc<[Use]> {
             let mut uses = Vec::new();
-            for class in self.classes(operations) {
+            for class in self.classes(operations.without_describe()) {
                 uses.extend(self.uses_of_class(class));
                 uses.extend(self.unevaluated_uses(class));
+            }
+
+            // Many users of a key stop if they cannot describe it. An auditor that cannot is no outage.
+            let describe = operations & Operations::only(GrantOperation::DescribeKey);
+            let lost = &self.lost;
+            if lost.may_allow(describe) && lost.may_be_user() && lost.has_cryptographic_use(&uses, operations) {
+                uses.extend(self.uses_of_class(describe));
+                uses.extend(self.unevaluated_uses(describe));
             }
             uses.into()
         };
@@ -408,11 +416,25 @@ impl Comparison<'_> {
         let key_names_principal = |side: &Side<'_>, probe: &Probe| {
             side.strongest_allow(Layer::Key, operation, probe).is_some_and(|(_, named)| named > PrincipalMatch::Account)
         };
+        // Whether it lists the principal in `aws:PrincipalArn` instead.
+        let key_lists_principal = |side: &Side<'_>, probe: &Probe| {
+            let is_list = |it: &Condition| it.key == "aws:principalarn" && it.is_exact_list();
+            let mut allows = side.statements_for(operation).filter(|rule| rule.layer == Layer::Key && !rule.is_deny);
+            allows.any(|rule| rule.conditions.iter().any(is_list) && side.applies(rule, probe))
+        };
+
         // The assumption matters only if there is evidence, beyond the same assumption, that the lost key is used.
         let lost = &self.lost;
+        let moved = side.equivalent_probe(probe, lost);
         let is_real_use = is_recorded || lost.actor.policies == Policies::Known || key_names_principal(lost, probe);
-        // A key that names the principal needs no identity policy, except across accounts, where both must allow.
-        is_real_use && (side.is_cross_account() || !key_names_principal(side, &side.equivalent_probe(probe, lost)))
+        if !is_real_use && !key_lists_principal(lost, probe) {
+            return false;
+        }
+
+        // A key that names the principal needs no identity policy, except across accounts, where both must allow. Two
+        // keys that both list it are treated alike.
+        let is_kept = key_names_principal(side, &moved) || (!is_real_use && key_lists_principal(side, &moved));
+        side.is_cross_account() || !is_kept
     }
 
     /// Returns whether a doubt is irrelevant on `side`, because that side allows every request that the lost one does.

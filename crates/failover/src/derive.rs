@@ -127,6 +127,10 @@ impl Derivation<'_> {
         let own_field = Field::ConditionKey(key.clone());
 
         match value_source(key) {
+            // DescribeKey has no encryption context.
+            ValueSource::ContextPair | ValueSource::ContextPairNames
+                if self.operation == GrantOperation::DescribeKey => {}
+
             // A request can choose these freely.
             ValueSource::ViaService => self.add_named_values(side, condition, Field::ViaService, witness),
             ValueSource::ContextPair => self.add_named_values(side, condition, context_field(condition), witness),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use keyrum_types::{AccountId, Region};
+use keyrum_types::{AccountId, GrantOperation, Region};
 
 use crate::interner::Interner;
 use crate::kind::Kind;
@@ -15,7 +15,7 @@ use crate::operations::Operations;
 use crate::probe::Probe;
 use crate::regional_key::RegionalKey;
 use crate::report::{Cause, Example, Finding, Outage, Place, Status};
-use crate::site::{Actor, label};
+use crate::site::{Actor, UNNAMED_ROLE, label};
 use crate::text::{actions, capitalize, list_with_more};
 use crate::values::OTHER_ACCOUNT;
 
@@ -46,13 +46,77 @@ pub(crate) struct Diagnosis {
 
 /// The change that removes a cause. Some changes list *values*, such as ARNs, which [`Findings::add`] collects from
 /// the failures.
+///
+/// A fix that adds a permission is worded only when all failures are known, so that it allows no more than what fails.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fix {
     Text(String),
-    /// Add the values to this element of a statement.
+    /// Add the values to this element of a Deny.
     AddTo(String),
+    /// Add the values to an element of an Allow, or of a narrower copy if it allows more than the affected operations.
+    Extend {
+        element: String,
+        /// What the statement allows on the key, or `None` if it also allows managing the key.
+        allowed: Option<Operations>,
+    },
     /// Allow the affected operations on the values, in this policy.
     AllowIn(String),
+    /// Allow the affected operations to the affected principals in a key policy. If there are values, the statement names
+    /// these accounts instead, so that identity policies keep their effect.
+    AllowOnKey {
+        /// The end of the sentence, which names the policy and the statement to follow.
+        place: String,
+    },
+    /// Create a grant of the affected operations.
+    Grant {
+        /// The operations of the lost grant. A grantee needs them all in order to pass them on with CreateGrant.
+        original: Operations,
+        /// The end of the sentence, which names the grantee, the key and the constraints.
+        terms: String,
+    },
+}
+
+impl Fix {
+    /// Words the fix for the operations that fail. `principals` are the labels of the affected principals, and `who` lists
+    /// them for a sentence.
+    fn text(self, failing: Operations, values: BTreeSet<String>, principals: &[String], who: &str) -> String {
+        let allowed_actions = policy_actions(failing);
+        let has_values = !values.is_empty();
+        let values = Vec::from_iter(values).join(", ");
+        let is_account = |label: &String| label.ends_with(":root") || label.ends_with(UNNAMED_ROLE);
+
+        match self {
+            Self::Text(text) => text,
+            Self::AddTo(element) => format!("Add {values} to {element}."),
+            Self::Extend { element, allowed: Some(allowed) } if (allowed - failing).is_empty() => {
+                format!("Add {values} to {element}.")
+            }
+            Self::Extend { element, .. } => {
+                format!("Add {values} to {element}, in a copy of that statement that allows only {allowed_actions}.")
+            }
+            Self::AllowIn(policy) => format!("Allow {allowed_actions} on {values} in {policy}."),
+            Self::AllowOnKey { place } if !has_values => format!("Allow {allowed_actions} to {who} in {place}."),
+            Self::AllowOnKey { place } => {
+                let limit = if principals.iter().any(is_account) {
+                    "If nobody needs that, narrow that statement instead".to_owned()
+                } else {
+                    format!("Limit it to {who} with aws:PrincipalArn")
+                };
+                format!("Allow {allowed_actions} to the account {values} in {place}. {limit}.")
+            }
+            Self::Grant { original, terms } => {
+                let granted = if failing.has(GrantOperation::CreateGrant) { original } else { failing };
+                let names = Vec::from_iter(granted.iter().map(|operation| operation.name()));
+                format!("Create a grant of {} {terms}.", names.join(", "))
+            }
+        }
+    }
+}
+
+/// Lists operations as a policy would, as in `kms:Decrypt, kms:ReEncrypt*`.
+pub(crate) fn policy_actions(operations: Operations) -> String {
+    let names = Vec::from_iter(operations.iter().map(|operation| operation.to_string()));
+    format!("kms:{}", actions(&names).join(", kms:"))
 }
 
 /// Sentences that qualify a finding. The default has none.
@@ -205,15 +269,15 @@ fn finding(
     // The default reads like `role/orders cannot Decrypt in eu-west-1 (also Encrypt)`. The root user of `OTHER_ACCOUNT`
     // stands for every account that no policy names. Only `Findings::add` gets diagnoses without a problem, and it
     // records at least one action.
+    let who = list_with_more(&principals, unlisted_principals);
+    let who = who.replace(&format!("{OTHER_ACCOUNT}:root"), "other accounts");
     let problem = diagnosis.problem.unwrap_or_else(|| {
-        let who = list_with_more(&principals, unlisted_principals);
-        let who = who.replace(&format!("{OTHER_ACCOUNT}:root"), "other accounts");
         let region = diagnosis.region.as_ref().map_or("another Region", Region::as_str);
         let others = if actions.len() > 1 { format!(" (also {})", actions[1..].join(", ")) } else { String::new() };
         format!("{who} {verb} {} in {region}{others}", actions[0])
     });
 
-    let values = Vec::from_iter(affected.values).join(", ");
+    let fix = diagnosis.fix.text(affected.operations, affected.values, &principals, &who);
     let (resource, source) = affected.gap.unzip();
     Finding {
         status,
@@ -227,11 +291,7 @@ fn finding(
         problem,
         // A gap's reason may start with a name, whose case matters.
         reason: if resource.is_some() { diagnosis.reason } else { capitalize(&diagnosis.reason) },
-        fix: match diagnosis.fix {
-            Fix::Text(text) => text,
-            Fix::AddTo(element) => format!("Add {values} to {element}."),
-            Fix::AllowIn(policy) => format!("Allow kms:{} on {values} in {policy}.", actions.join(", kms:")),
-        },
+        fix,
         remark: Some(remark.text).filter(|text| !text.is_empty()),
         resource,
         place: diagnosis.place,

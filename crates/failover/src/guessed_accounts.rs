@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_types::account_of;
 
 use crate::notes::{Gap, Note};
-use crate::operations::Operations;
 use crate::regional_key::RegionalKey;
 use crate::rule::Rule;
 use crate::site::Site;
@@ -42,7 +41,7 @@ fn keys_by_principal(sites: &[Site<'_>]) -> BTreeMap<String, BTreeSet<String>> {
         for key in site.state.all_keys() {
             let owner = key.account.to_string();
             let admits_others = |rule: &Rule| {
-                !rule.is_deny && !(rule.operations & Operations::examined()).is_empty() && !is_limited_to(rule, &owner)
+                !rule.is_deny && !rule.operations.without_describe().is_empty() && !is_limited_to(rule, &owner)
             };
             for name in RegionalKey::new(site, key).principals(admits_others) {
                 admitted.entry(name).or_default().insert(key.id.to_string());

@@ -8,18 +8,20 @@
 //! 3. Report the attempts that no survivor serves, in one *finding* per cause. If the only survivor allows the role to
 //!    decrypt but lacks the alias, then the second attempt fails, and the finding is the missing alias.
 //!
-//! The key is also unchecked if it admits callers that no attempt stands for (`unseen_callers`), or if a part of the
-//! deployment that concerns it is unknown (`gaps`).
+//! The key is also unchecked if it admits callers that no attempt stands for (`unseen_callers`), if a part of the
+//! deployment that concerns it is unknown (`gaps`), or if none of its users is loaded (`evidence`).
 //!
 //! Failures are diagnosed only in the survivor that fails the fewest attempts. All fixes for a key then concern one
 //! Region, and applying them makes the check pass.
 //!
 //! One `Use` covers a *class* of operations that the principal's policies and grants treat alike, such as Encrypt and
 //! Decrypt if each covers both or neither. The authorizer decides the same for all, so `operations.first()` represents
-//! the class. A principal's classes do not overlap, and GetPublicKey is always alone in its class.
+//! the class. A principal's classes do not overlap, and GetPublicKey and DescribeKey each have their own.
 
+pub(crate) mod evidence;
 mod failures;
 mod guardrails;
+mod needs;
 mod summary;
 mod unknown_values;
 
@@ -57,9 +59,6 @@ const PRIMARY_NOTE: &str =
 const OTHER_ACCOUNTS_NOTE: &str =
     "Other accounts can use some keys. Only those of their users and roles that Keyrum has were checked.";
 
-const NO_PRINCIPALS_NOTE: &str =
-    "There are no users or roles, so only key policies and grants were checked. A role's own policy can still break.";
-
 /// What has been recorded about one key.
 struct Record<'r> {
     findings: &'r mut Findings,
@@ -93,6 +92,8 @@ pub(crate) struct KeyCheck<'s> {
     gaps: KeyGaps<'s>,
     /// The operations to check that suit this kind of key.
     operations: Operations,
+    /// The operations of which a principal needs one in order to have a use. DescribeKey alone is none.
+    screening: Operations,
 }
 
 impl<'s> KeyCheck<'s> {
@@ -118,7 +119,11 @@ impl<'s> KeyCheck<'s> {
         let is_usable = check_state(outage.lost.state, key).is_ok();
         let possible = Operations::from_iter(grant_operations_for(key.spec, key.usage));
         let operations = if is_usable { possible & operations } else { Operations::default() };
-        Self { outage, cohorts, lost, survivors, unreachable_region, gaps, operations }
+        let mut screening = operations.without_describe();
+        if operations.has(GrantOperation::DescribeKey) {
+            screening |= possible & Operations::cryptographic();
+        }
+        Self { outage, cohorts, lost, survivors, unreachable_region, gaps, operations, screening }
     }
 
     /// Records the key's findings and notes, and returns its entry in the report.
@@ -148,20 +153,25 @@ impl<'s> KeyCheck<'s> {
         named.extend(survivors().flat_map(|regional| regional.principals(|rule| rule.is_deny)));
         named.extend(self.outage.calls.other_callers(&self.lost.arn));
 
-        let mut all = self.representatives(&keys, named);
+        let mut all = self.representatives(&keys, named, self.screening);
         let mut unnamed = Vec::from_iter(all.iter().filter_map(|it| self.unnamed_role_beside(&it.actor)));
         unnamed.retain(|role| all.iter().all(|other| other.actor.id != role.id));
         all.extend(unnamed.into_iter().map(Representative::alone));
         all
     }
 
-    /// Returns the declared principals that may be able to use the first of `keys`, and the undeclared ones among
-    /// `named`. These include services, which have no account of their own, and act in the key's.
-    fn representatives(&self, keys: &[&RegionalKey<'_>], named: BTreeSet<String>) -> Vec<Representative> {
+    /// Returns the declared principals that may be able to use the first of `keys` for one of `operations`, and the
+    /// undeclared ones among `named`. These include services, which have no account of their own, and act in the key's.
+    fn representatives(
+        &self,
+        keys: &[&RegionalKey<'_>],
+        named: BTreeSet<String>,
+        operations: Operations,
+    ) -> Vec<Representative> {
         let undeclared = named.into_iter().filter(|name| !self.cohorts.has(name));
         let actors = undeclared.map(|name| self.outage.lost.actor(&name, self.lost.key.account));
 
-        let mut all = self.cohorts.representatives(keys, self.operations, self.outage.calls);
+        let mut all = self.cohorts.representatives(keys, operations, self.outage.calls);
         all.extend(actors.map(Representative::alone));
         all
     }
@@ -172,7 +182,7 @@ impl<'s> KeyCheck<'s> {
         for Representative { actor, peers } in chosen {
             // This cheaply rules out most principals.
             let lost = Side::new(&self.lost, actor);
-            if !lost.may_allow(self.operations) {
+            if !lost.may_allow(self.screening) {
                 continue;
             }
 
@@ -207,9 +217,6 @@ impl<'s> KeyCheck<'s> {
         }
         if self.lost.is_primary() {
             notes.insert(PRIMARY_NOTE.to_owned());
-        }
-        if self.cohorts.is_empty() {
-            notes.insert(NO_PRINCIPALS_NOTE.to_owned());
         }
         for Comparison { lost, surviving_sides, .. } in principals.iter().map(|principal| &principal.comparison) {
             for (bucket, standby) in surviving_sides.iter().filter_map(|side| side.standby_bucket(lost)) {
@@ -264,6 +271,8 @@ impl<'s> KeyCheck<'s> {
         self.add_unseen_callers(best, &mut record);
         self.add_total_denial(principals, &mut record);
         let has_gap = self.add_gaps(is_in_use, &mut record);
+        self.add_unseen_users(principals, &mut record);
+        self.add_needs(&attempts);
         // A key that awaits its first import has no uses yet, but each Region will need its own import.
         match not_imported(&self.lost) {
             Some(_) if self.outage.selection.accepts_key(key) => record.notes.accept(Flag::Key, &self.lost.name()),
@@ -283,7 +292,8 @@ impl<'s> KeyCheck<'s> {
                 && (is_narrowed || unproven(&self.lost, &[&survivor.regional], self.operations).is_empty())
         });
         let serving_regions = Vec::from_iter(serving_all.map(|survivor| survivor.regional.region().clone()));
-        let (status, summary) = self.verdict_without_findings(principals, &serving_regions, &record);
+        let users = self.users(principals);
+        let (status, summary) = self.verdict_without_findings(&users, &serving_regions, &record);
         KeyResult {
             arn: self.lost.arn.clone(),
             key_id: key.id.to_string(),
@@ -291,6 +301,7 @@ impl<'s> KeyCheck<'s> {
             name: self.lost.name(),
             status,
             summary,
+            users,
             survivors: serving_regions,
             findings: record.finding_indexes.into_iter().collect(),
         }
@@ -390,7 +401,7 @@ impl<'s> KeyCheck<'s> {
         }
 
         let mut allows = self.lost.rules.iter().filter(|rule| !rule.is_deny);
-        let allows_use = allows.any(|rule| !(rule.operations & self.operations).is_empty());
+        let allows_use = allows.any(|rule| !(rule.operations & self.screening).is_empty());
         if allows_use { KeyUse::Possible } else { KeyUse::Impossible }
     }
 

@@ -55,6 +55,8 @@ pub(crate) enum Kind {
     UnknownPrincipalNearMiss,
     UnevaluatedPolicy,
     ListedPolicy,
+    /// None of the key's users is loaded.
+    UnseenUsers,
     UnseenCallers {
         is_denied: bool,
     },

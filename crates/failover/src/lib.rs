@@ -21,6 +21,7 @@
 //!   can reach a key is exercised by a probe, has an equivalent in a surviving Region, or is unchecked. `placeholders`
 //!   finds a principal for each policy, `unexercised` the Allows that a principal's probes miss, and `unseen_callers`
 //!   those that only other principals can meet.
+//! - A key that leaves access to IAM passes only if one of its users is loaded. See `key_check::evidence`.
 //! - Whatever a loader has skipped and could matter is unchecked too. See `notes` and `gaps`.
 
 mod attempt;
@@ -61,12 +62,14 @@ mod rule;
 mod selection;
 mod side;
 mod site;
+mod split_regions;
 mod supposed_roles;
 mod table;
 mod test_report;
 mod text;
 mod unexercised;
 mod unseen_callers;
+mod users;
 mod value_source;
 mod values;
 
@@ -196,6 +199,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         unusable.extend(down.iter().copied());
 
         let outage_check = OutageCheck {
+            needs: split_regions::Needs::new(up.len()),
             lost: site,
             survivors: up.into_iter().filter_map(site_of).collect(),
             unreachable: down,
@@ -209,6 +213,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         outage_check.add_widened_failures(&widened_sites, &widened.placeholders, &mut outage);
         data_copies::examine(&copies, &outage_check, &mut outage, &mut notes);
         listed_policies::examine(&listed, &outage_check, &mut outage);
+        split_regions::examine(&outage_check, &mut outage, &mut notes);
         outages.push(outage);
     }
 

@@ -4,8 +4,8 @@
 //!
 //! Each line of `managed_policies.txt` has a policy's name and the operations that it covers, as in
 //! `AIDevOpsAgentAccessPolicy GetPublicKey`. It has the word `regional` if the policy can tell a key from its replicas,
-//! for example by a tag, and `regional-grants` if it can for CreateGrant. Policies that cover no operation are listed
-//! too, because a missing name may allow anything.
+//! for example by a tag, and `regional-grants` or `regional-describe` if it can for CreateGrant or DescribeKey. Policies
+//! that cover no operation are listed too, because a missing name may allow anything.
 //!
 //! Source: the AWS managed policies as moto 5.2.7 lists them, reduced by `xtask/managed_policies.py`.
 
@@ -42,6 +42,7 @@ impl UnevaluatedPolicy {
         let operations = Operations::from_iter(examined.iter().filter(|operation| may_have(operation.name())));
         let regional = Operations::from_iter(examined.iter().filter(|operation| match operation {
             GrantOperation::CreateGrant => may_have("regional-grants"),
+            GrantOperation::DescribeKey => may_have("regional-describe"),
             _ => may_have("regional"),
         }));
         (!operations.is_empty()).then(|| Self { name: name.to_owned(), operations, regional })

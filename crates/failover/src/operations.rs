@@ -6,20 +6,31 @@ use keyrum_types::GrantOperation;
 
 /// A set of policy actions, such as `kms:Decrypt`, with one bit for each. [`GrantOperation`] names the actions for
 /// statements too, because it has all that the check needs.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Operations(u32);
 
 const _: () = assert!(GrantOperation::ALL.len() <= u32::BITS as usize);
 
 impl Operations {
-    /// Returns the cryptographic actions.
+    /// Returns the cryptographic actions, and GetPublicKey.
     pub(crate) fn key_uses() -> Self {
         keyrum_authz::key_uses().collect()
     }
 
+    /// Returns the actions that make a principal a user of a key. They omit GetPublicKey, which `kms:Get*` gives to
+    /// auditors and key administrators.
+    pub(crate) fn cryptographic() -> Self {
+        Self::key_uses() - Self::only(GrantOperation::GetPublicKey)
+    }
+
     /// Returns all actions that the check examines by default.
     pub(crate) fn examined() -> Self {
-        Self(Self::key_uses().0 | Self::only(GrantOperation::CreateGrant).0)
+        Self(Self::key_uses().0 | Self::from_iter([GrantOperation::CreateGrant, GrantOperation::DescribeKey]).0)
+    }
+
+    /// Returns the set without DescribeKey, which is a use only for a principal that also makes cryptographic requests.
+    pub(crate) fn without_describe(self) -> Self {
+        self - Self::only(GrantOperation::DescribeKey)
     }
 
     pub(crate) fn only(operation: GrantOperation) -> Self {

@@ -17,6 +17,7 @@ use crate::recorded::RecordedCalls;
 use crate::report::{Finding, Outage, Status};
 use crate::selection::Selection;
 use crate::site::{Actor, Site};
+use crate::split_regions::Needs;
 
 /// The check of one lost Region.
 pub(crate) struct OutageCheck<'s> {
@@ -31,6 +32,8 @@ pub(crate) struct OutageCheck<'s> {
     pub(crate) calls: &'s RecordedCalls,
     pub(crate) gaps: &'s Gaps<'s>,
     pub(crate) placeholders: &'s Placeholders,
+    /// What each user needs from the survivors.
+    pub(crate) needs: Needs,
 }
 
 impl OutageCheck<'_> {
@@ -72,6 +75,8 @@ impl OutageCheck<'_> {
             calls: self.calls,
             gaps: self.gaps,
             placeholders,
+            // A repeated check looks for no split.
+            needs: Needs::new(0),
         };
         Some(check.run(&mut Footnotes::default()))
     }

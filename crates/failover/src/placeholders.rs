@@ -84,14 +84,14 @@ impl Placeholders {
                     if !attached.contains(&(Some(policy.account), policy.name.to_ascii_lowercase())) =>
                 {
                     let arn = policy.arn(state.region().partition());
-                    if state.managed_policy_document(&arn).is_some_and(concerns_keys) {
+                    if state.managed_policy_document(&arn).is_some_and(concerns_uses) {
                         let mut role =
                             new_role(policy.account, "/", &derived_name("holder", &policy.name, number), number);
                         role.iam.attached.insert(arn);
                         self.add_unused(state, Identity::Role(role));
                     }
                 }
-                Identity::Group(group) if !groups.contains(&group.id) && group_concerns_keys(state, group) => {
+                Identity::Group(group) if !groups.contains(&group.id) && group_concerns_uses(state, group) => {
                     let mut user = new_user(group.account, "/", &derived_name("member", &group.name, number), number);
                     user.iam.groups.insert(group.id.clone());
                     self.add_unused(state, Identity::User(user));
@@ -205,8 +205,13 @@ fn concerns_keys(document: &StoredPolicy) -> bool {
     !key_rules(document).is_empty()
 }
 
-fn group_concerns_keys(state: &State, group: &Group) -> bool {
-    state.policies_of(&group.policies, &group.iam).any(|policy| policy.document.is_some_and(concerns_keys))
+/// Returns whether a policy matters even as a principal's only one. DescribeKey alone makes nobody a user.
+fn concerns_uses(document: &StoredPolicy) -> bool {
+    key_rules(document).iter().any(|rule| !rule.operations.without_describe().is_empty())
+}
+
+fn group_concerns_uses(state: &State, group: &Group) -> bool {
+    state.policies_of(&group.policies, &group.iam).any(|policy| policy.document.is_some_and(concerns_uses))
 }
 
 /// Returns the ARN of a user or role.

@@ -71,6 +71,13 @@ impl RecordedCalls {
         self.by_key.get(key_arn)?.get(&short_name(principal))
     }
 
+    /// Returns whether anyone has made a cryptographic call with a key.
+    pub(crate) fn has_cryptographic_call(&self, key_arn: &str) -> bool {
+        let callers = self.by_key.get(key_arn).into_iter().flat_map(BTreeMap::values);
+        let mut used = callers.flat_map(|calls| calls.requests.values());
+        used.any(|operations| !(*operations & Operations::cryptographic()).is_empty())
+    }
+
     /// Returns the [`short_name`] of every principal that has used a key.
     pub(crate) fn callers(&self, key_arn: &str) -> impl Iterator<Item = String> {
         self.by_key.get(key_arn).into_iter().flat_map(BTreeMap::keys).cloned()

@@ -10,6 +10,7 @@ use crate::copy_result::CopyResult;
 use crate::kind::Kind;
 use crate::notes::Source;
 use crate::probe::Probe;
+use crate::text::Names;
 
 /// The result of a check.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -99,6 +100,9 @@ pub struct KeyResult {
     pub status: Status,
     /// The verdict in a few words.
     pub summary: String,
+    /// The users that the summary of an ok key names.
+    #[serde(skip)]
+    pub(crate) users: Names,
     /// The Regions in which all uses work. An ok key has none if its uses need different Regions.
     pub survivors: Vec<Region>,
     /// Indexes into [`Outage::findings`].
@@ -165,6 +169,8 @@ pub enum Cause {
     AliasTarget,
     /// A user, role or policy has not reached the surviving Region.
     IdentityMissing,
+    /// Each of a user's requests works in some surviving Region, but no Region serves them all.
+    SplitRegions,
     /// An identity policy denies the use, or none allows it.
     IdentityPolicy,
     /// A permissions boundary does not allow the use.

@@ -7,7 +7,7 @@
 //! in which ListGrants returns these grants is inferred from those guides.
 
 use keyrum_authz::PrincipalMatch;
-use keyrum_types::Region;
+use keyrum_types::{GrantOperation, Region};
 
 use crate::compare::Use;
 use crate::findings::{Diagnosis, Fix};
@@ -18,7 +18,7 @@ use crate::rule::Rule;
 use crate::side::Side;
 
 /// Returns whether a request is one that a principal makes under a resource grant. A declared role or user must name the
-/// resource. For other principals, it suffices that no other rule names them for that operation.
+/// resource. For other principals and for DescribeKey, it suffices that no other rule names them for that operation.
 pub(crate) fn is_use(side: &Side<'_>, usage: &Use) -> bool {
     if side.regional.resource_grant_count == 0 {
         return false;
@@ -31,7 +31,8 @@ pub(crate) fn is_use(side: &Side<'_>, usage: &Use) -> bool {
     };
     let is_resource_grant = |rule: &Rule| side.regional.is_resource_grant(rule);
     let names_resource = RESOURCE_IDS.iter().any(|name| usage.probe.encryption_context.contains_key(*name));
-    if !names_resource && side.actor.needs_identity_policy() && !is_of_aws(&side.actor.name) {
+    let takes_context = !usage.operations.has(GrantOperation::DescribeKey);
+    if takes_context && !names_resource && side.actor.needs_identity_policy() && !is_of_aws(&side.actor.name) {
         return false;
     }
     is_only_holder(side) || (naming().any(is_resource_grant) && (names_resource || naming().all(is_resource_grant)))

@@ -13,6 +13,7 @@ use keyrum_state::{Key, KeyRef};
 use keyrum_types::{GrantOperation, PrincipalError, PrincipalName, Region, alias_arn, key_arn, similar_names};
 use serde::{Deserialize, Serialize};
 
+use crate::key_check::evidence::UNSEEN_USERS;
 use crate::notes::{Gap, GapKind, UnknownValue};
 use crate::operations::Operations;
 use crate::policy_names;
@@ -20,7 +21,11 @@ use crate::recorded::RecordedCalls;
 use crate::regional_key::RegionalKey;
 use crate::report::{Outage, Status, Unreachable};
 use crate::site::{Site, UNNAMED_ROLE, root_of_unnamed_role};
+use crate::split_regions::SPLIT_REGIONS;
 use crate::text::list;
+
+/// The names that `--accept-gap` accepts for any deployment.
+const BUILT_IN_GAPS: [&str; 2] = [UNSEEN_USERS, SPLIT_REGIONS];
 
 /// The body of `POST /_keyrum/failover/check`. A selector can have the wildcards `*` and `?`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -34,7 +39,7 @@ pub struct Request {
     pub keys: Vec<String>,
     /// The principals to check. By default, all.
     pub principals: Vec<String>,
-    /// The operations to check. By default, all cryptographic ones and CreateGrant.
+    /// The operations to check. By default, all cryptographic ones, CreateGrant and DescribeKey.
     pub operations: Vec<String>,
     /// The keys whose uses may break without failing the check.
     pub accept_keys: Vec<String>,
@@ -149,7 +154,7 @@ pub(crate) struct Selection {
     standby: BTreeMap<String, String>,
     /// Whether `--lose` is set. Only then is it certain that the failover goes from a role to its standby role.
     /// Otherwise each Region is lost in turn, including the standby's, whose work then returns to the original role.
-    has_direction: bool,
+    pub(crate) has_direction: bool,
 }
 
 impl Selection {
@@ -242,6 +247,10 @@ impl Selection {
 
     pub(crate) fn includes_key(&self, key: &Key) -> bool {
         self.includes_all_keys() || self.keys.contains(&key.reference())
+    }
+
+    pub(crate) fn includes_all_principals(&self) -> bool {
+        self.principals.is_empty()
     }
 
     pub(crate) fn includes_principal(&self, name: &str) -> bool {
@@ -348,8 +357,9 @@ fn select_operations(selector: &str) -> Result<Vec<GrantOperation>, CheckError> 
     // ReEncrypt is authorized as two operations, ReEncryptFrom and ReEncryptTo.
     let pattern = match pattern.trim_start_matches("kms:") {
         "reencrypt" => "reencrypt*",
-        // No wildcard selects this one, because it is not cryptographic.
+        // No wildcard selects these, because they are not cryptographic.
         "creategrant" => return Ok(vec![GrantOperation::CreateGrant]),
+        "describekey" => return Ok(vec![GrantOperation::DescribeKey]),
         pattern => pattern,
     };
     let matched = Vec::from_iter(
@@ -359,7 +369,8 @@ fn select_operations(selector: &str) -> Result<Vec<GrantOperation>, CheckError> 
     );
     if matched.is_empty() {
         return Err(invalid(format!(
-            "{selector:?} matches no cryptographic operation; use a name such as Decrypt or Sign, or CreateGrant"
+            "{selector:?} matches no cryptographic operation; use a name such as Decrypt or Sign, or CreateGrant or \
+             DescribeKey"
         )));
     }
     Ok(matched)
@@ -423,10 +434,12 @@ fn select_gaps(
         let matched = Vec::from_iter(names.iter().copied().filter(|name| matches_wildcards(selector, name)).cloned());
         if !matched.is_empty() {
             accepted.extend(matched);
-        } else if matches_resource(selector) {
+        } else if matches_resource(selector) || BUILT_IN_GAPS.iter().any(|name| matches_wildcards(selector, name)) {
             closed.push(selector.clone());
         } else {
-            let hint = if names.is_empty() {
+            let hint = if let Some(similar) = similar_names(selector, BUILT_IN_GAPS).first() {
+                format!("did you mean {similar}?")
+            } else if names.is_empty() {
                 "there is none to accept, and no policy has that name".to_owned()
             } else {
                 format!("there are {}", list(names))

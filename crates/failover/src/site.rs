@@ -24,6 +24,7 @@ use crate::managed_policies::UnevaluatedPolicy;
 use crate::report::Place;
 use crate::rule::{Layer, Rule};
 use crate::supposed_roles::unnamed_role;
+use crate::users;
 
 /// The name of the session through which a role acts. It stands for any name that no rule tests.
 const SESSION: &str = crate::values::OTHER;
@@ -89,6 +90,10 @@ pub(crate) struct Actor {
     pub(crate) unknown_boundary: Option<String>,
     /// Whether a session can have other tags than its role.
     pub(crate) may_tag_sessions: bool,
+    /// Whether its own policy allows all of KMS on every key. See `users`.
+    pub(crate) is_administrator: bool,
+    /// Whether it is a role that only S3 or Backup may assume.
+    pub(crate) is_copying_role: bool,
     /// A copy of the Region's state that has the principal, if it is the unnamed role.
     pub(crate) own_state: Option<Box<State>>,
 }
@@ -215,6 +220,8 @@ impl<'s> Site<'s> {
             unknown_boundary: None,
             // An undeclared role has no trust policy to rule it out. `add_policies` sets this for a declared role.
             may_tag_sessions: caller.undeclared_role().is_some(),
+            is_administrator: false,
+            is_copying_role: false,
             own_state: None,
         };
         self.add_policies(state, &mut actor);
@@ -253,10 +260,10 @@ impl<'s> Site<'s> {
         let (owner, inline, boundary, iam) = match identity {
             Some(Identity::User(user)) => (user.arn(partition), &user.policies, &user.boundary, &user.iam),
             Some(Identity::Role(role)) => {
+                let trust = role.trust.parsed(keyrum_authz::PolicyKind::Trust).map_or_default(|it| it.statements());
                 // Any statement about tagging counts, even a Deny. A wrong `true` only makes the check more cautious.
-                let mut trust =
-                    role.trust.parsed(keyrum_authz::PolicyKind::Trust).into_iter().flat_map(|trust| trust.statements());
-                actor.may_tag_sessions = trust.any(|statement| statement.covers_action("sts:tagsession"));
+                actor.may_tag_sessions = trust.iter().any(|statement| statement.covers_action("sts:tagsession"));
+                actor.is_copying_role = users::trusts_only_copying_services(trust);
                 (role.arn(partition), &role.policies, &role.boundary, &role.iam)
             }
             _ => return,
@@ -282,6 +289,7 @@ impl<'s> Site<'s> {
             }
         }
 
+        actor.is_administrator = users::is_administrator(&actor.rules, partition, account);
         self.add_boundary(actor, &owner, boundary.as_ref(), iam);
     }
 

@@ -9,7 +9,7 @@ use keyrum_types::text::count;
 
 use crate::probe::Probe;
 use crate::report::{Cause, Finding, KeyResult, Outage, Status};
-use crate::text::list;
+use crate::text::{LISTED_MAX, list};
 
 /// The most findings of one kind, and the most keys with one status and no findings, that get rows of their own.
 const ALIKE_MAX: usize = 3;
@@ -106,7 +106,22 @@ fn rows_without_findings<'a>(keys: &[&'a KeyResult]) -> Vec<Row<'a>> {
         _ if keys.iter().any(|key| key.survivors.is_empty()) => "are ok, but some need several Regions (see --to)",
         _ => "are ok",
     };
-    vec![("...", format!("{} keys {verdict}: {}", keys.len(), list(keys.iter().map(|key| &key.name))))]
+    let mut rows = vec![("...", format!("{} keys {verdict}: {}", keys.len(), list(keys.iter().map(|key| &key.name))))];
+    if keys[0].status == Status::Ok {
+        rows.push(("", users_line(keys)));
+    }
+    rows
+}
+
+/// Returns the line that says for whom some ok keys were checked.
+fn users_line(keys: &[&KeyResult]) -> String {
+    let users = BTreeSet::from_iter(keys.iter().flat_map(|key| &key.users.first));
+    if users.len() <= LISTED_MAX && keys.iter().all(|key| key.users.unlisted == 0) {
+        return format!("They were checked for {}.", list(users));
+    }
+
+    let some = Vec::from_iter(users.into_iter().take(LISTED_MAX - 1).map(String::as_str));
+    format!("They were checked for {} and others. --json names the users of each.", some.join(", "))
 }
 
 impl Finding {

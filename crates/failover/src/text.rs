@@ -9,7 +9,22 @@ use crate::kind::Kind;
 use crate::report::{Cause, Finding, Outage, Report, Status};
 
 /// The most names that a sentence lists.
-const LISTED_MAX: usize = 4;
+pub(crate) const LISTED_MAX: usize = 4;
+
+/// The start of a list of names that may be very long. It is displayed as [`list`] would word the whole list.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Names {
+    /// At most [`LISTED_MAX`] names.
+    pub(crate) first: Vec<String>,
+    /// The number of further names.
+    pub(crate) unlisted: usize,
+}
+
+impl std::fmt::Display for Names {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&list_with_more(&self.first, self.unlisted))
+    }
+}
 
 impl Report {
     /// Sets the statuses, the summaries and the text from the findings.
@@ -157,7 +172,7 @@ pub(crate) fn list(names: impl IntoIterator<Item = impl ToString>) -> String {
 /// Joins names as [`list`] does. `unlisted` is the number of further names, which only a long list can have.
 pub(crate) fn list_with_more(names: impl IntoIterator<Item = impl ToString>, unlisted: usize) -> String {
     let mut names = Vec::from_iter(names.into_iter().map(|name| name.to_string()));
-    if names.len() > LISTED_MAX {
+    if names.len() >= LISTED_MAX && names.len() + unlisted > LISTED_MAX {
         let more = names.split_off(LISTED_MAX - 1).len() + unlisted;
         names.push(format!("{more} more"));
     }

@@ -56,6 +56,7 @@ fn is_out_of_reach(side: &Side<'_>, operation: GrantOperation, condition: &Condi
     match value_source(key) {
         // The probes have every value that these can have.
         ValueSource::Authorizer | ValueSource::OperationParameter | ValueSource::RequestAlias => true,
+        ValueSource::ContextPair | ValueSource::ContextPairNames if operation == GrantOperation::DescribeKey => true,
         ValueSource::Attestation => !takes_attestation(operation),
         ValueSource::GrantParameter => operation != GrantOperation::CreateGrant,
         // A service calls only the KMS of its own Region, which is the second label of `s3.us-east-1.amazonaws.com`.

@@ -41,7 +41,7 @@ pub(crate) struct Unproven<'m> {
 type Obstacle<'m> = (&'m RegionalKey<'m>, &'m Rule);
 
 /// An account, or `None` for everyone.
-type Audience = Option<AccountId>;
+pub(crate) type Audience = Option<AccountId>;
 
 /// An open rule that can apply to its key.
 struct OpenRule<'m> {
@@ -84,6 +84,9 @@ fn unproven_on<'m>(
 
     let mut all = Vec::new();
     for allow in lost.rules.iter().filter(|open| !open.rule.is_deny && !open.is_pinned) {
+        // DescribeKey matters only for users, so an Allow that is meant for auditors needs no proof.
+        let admits_users = !(allow.rule.operations & Operations::cryptographic()).is_empty();
+        let operations = if admits_users { operations } else { operations.without_describe() };
         for &audience in &allow.audiences {
             // Operations that fail for different reasons are separate, so that accepting one does not hide another.
             let mut by_reason = BTreeMap::new();
@@ -286,7 +289,7 @@ fn admitted_accounts(regional: &RegionalKey<'_>) -> BTreeSet<AccountId> {
 }
 
 /// Returns the whole accounts that a rule names.
-fn audiences(rule: &Rule) -> Vec<Audience> {
+pub(crate) fn audiences(rule: &Rule) -> Vec<Audience> {
     match &rule.body {
         Body::Statement(_) if rule.has_not_principal || rule.layer == Layer::ResourceControl => vec![None],
         Body::Statement(statement) => {

@@ -31,7 +31,7 @@ pub(crate) fn parameter_values(key: &str, operation: GrantOperation, spec: KeySp
     // `operation` is one that the KMS key supports. A spec has no algorithms of a kind that it lacks, so `_` suffices
     // for an HMAC key, whose operations all take a MAC algorithm. An RSA spec, in contrast, both encrypts and signs.
     match (key, operation) {
-        (_, GetPublicKey) => Vec::new(),
+        (_, GetPublicKey | DescribeKey) => Vec::new(),
         ("kms:encryptionalgorithm", Sign | Verify | DeriveSharedSecret) => Vec::new(),
         ("kms:encryptionalgorithm", _) => names(spec.encryption_algorithms()),
         ("kms:signingalgorithm", Sign | Verify) => names(spec.signing_algorithms()),

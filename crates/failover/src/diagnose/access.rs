@@ -7,9 +7,10 @@
 //! The authorizer stops at the first reason. This module compares the rules that apply in both Regions instead, so that
 //! one run reports every change that the request needs.
 //!
-//! A *model* is a rule that allows the request in the lost Region, and so shows what the surviving one lacks.
+//! A *model* is a rule that allows the request in the lost Region, and so shows what the surviving one lacks. A model
+//! may allow far more, as `kms:*` for the account does, so a fix takes from it only what the failing requests need.
 
-use keyrum_authz::{PrincipalMatch, matches_wildcards};
+use keyrum_authz::{PrincipalMatch, Statement, matches_wildcards};
 use keyrum_state::{Grant, GrantPrincipal};
 use keyrum_types::GrantOperation;
 use serde_json::json;
@@ -17,13 +18,26 @@ use serde_json::json;
 use super::key::wrong_alias;
 use crate::findings::{Diagnosis, Fix};
 use crate::kind::Kind;
+use crate::operations::Operations;
 use crate::probe::Probe;
 use crate::regional_values::translate;
 use crate::report::{Cause, Place};
 use crate::rule::{Body, Condition, Layer, Rule, variables_in};
 use crate::side::Side;
 use crate::text::list;
+use crate::users::Standing;
 use crate::values::OTHER;
+
+/// Lowercase actions that show that a statement lets its principals manage a key, and not only use it.
+const MANAGING_ACTIONS: [&str; 7] = [
+    "kms:putkeypolicy",
+    "kms:disablekey",
+    "kms:schedulekeydeletion",
+    "kms:replicatekey",
+    "kms:tagresource",
+    "kms:createalias",
+    "kms:updatealias",
+];
 
 /// Diagnoses, each with the value that its fix lists, such as the ARN to add, or with `None` for a [`Fix::Text`]. The
 /// value is separate so that diagnoses which differ only in it are equal, and merge into one finding.
@@ -182,7 +196,7 @@ impl Denial<'_> {
         }
         match self.closest_statement(model, named) {
             Some(rule) => self.near_miss(rule),
-            None => vec![(self.missing_statement(model, named), None)],
+            None => vec![self.missing_statement(model, named)],
         }
     }
 
@@ -209,29 +223,36 @@ impl Denial<'_> {
             .min_by_key(|rule| (!is_copy(rule), self.survivor.unmet_conditions(rule, self.surviving_request).len()))
     }
 
-    /// Asks for a copy of the statement `model`, with the changes that the surviving Region needs.
-    fn missing_statement(&self, model: &Rule, named: PrincipalMatch) -> Diagnosis {
-        let regional = self.survivor.regional;
-        let actor = &self.survivor.actor;
+    /// Asks for the part of the statement `model` that the failing requests need, with the changes for the surviving Region.
+    fn missing_statement(&self, model: &Rule, named: PrincipalMatch) -> (Diagnosis, Option<String>) {
+        let survivor = self.survivor;
         let from = self.lost.region();
-        let to = regional.region();
-
-        let mut changes = Vec::new();
-        // A statement that names only the account needs no change for another principal.
-        if actor.id != self.lost.actor.id && named > PrincipalMatch::Account {
-            changes.push(format!("the principal {}", actor.name));
-        }
-        if !self.survivor.is_covered_by(model, self.surviving_request) {
-            changes.push("the Resource \"*\"".to_owned());
-        }
-        for condition in self.survivor.unmet_conditions(model, self.surviving_request) {
-            changes.push(format!("{} changed for {to}", condition.name));
-        }
-        let changes = if changes.is_empty() { String::new() } else { format!(", with {}", list(changes)) };
-
+        let to = survivor.region();
         let reason = format!("The key policy in {to} does not allow it, unlike the one in {from}.");
-        let fix = Fix::Text(format!("Copy {} to {}{changes}.", model.title, regional.title()));
-        diagnosis(self.survivor, Cause::KeyPolicy, Kind::MissingStatement, Place::of(&regional.arn), reason, fix)
+        let place = Place::of(&survivor.regional.arn);
+        let with_fix = |fix| diagnosis(survivor, Cause::KeyPolicy, Kind::MissingStatement, place, reason, fix);
+
+        // A replica that is created without a policy gets the default one, so this difference is rarely meant.
+        if survivor.standing() == Standing::Owner && survivor.regional.is_primary() {
+            let fix = format!(
+                "If nobody needs that, narrow the policy in {from} to the primary key's. Otherwise allow it in {to} only \
+                 to the principals that need it."
+            );
+            return (with_fix(Fix::Text(fix)), None);
+        }
+
+        let mut place = format!("the key policy in {to}, as {} does", model.title);
+        if !model.conditions.is_empty() {
+            place += ", with its conditions";
+        }
+        let unmet = survivor.unmet_conditions(model, self.surviving_request);
+        if !unmet.is_empty() {
+            place += &format!(" and {} changed for {to}", list(unmet.iter().map(|condition| &condition.name)));
+        }
+
+        let actor = &survivor.actor;
+        let names_account = named == PrincipalMatch::Account || (actor.stands_for_account() && !model.names_everyone());
+        (with_fix(Fix::AllowOnKey { place }), names_account.then(|| actor.caller.account.to_string()))
     }
 
     /// Asks for a grant like the one of `model`, with the grantee and constraints that the surviving Region needs.
@@ -264,11 +285,12 @@ impl Denial<'_> {
             constraints += &format!(", with SourceArn {arn}");
         }
 
-        let operations = Vec::from_iter(terms.operations.iter().map(|operation| operation.name())).join(", ");
         let reason =
             format!("In {}, {} allows it. No grant on the surviving key does.", self.lost.region(), model.title);
-        let fix =
-            Fix::Text(format!("Create a grant of {operations} for {grantee} on {}{constraints}.", regional.title()));
+        let fix = Fix::Grant {
+            original: terms.operations.iter().copied().collect(),
+            terms: format!("for {grantee} on {}{constraints}", regional.title()),
+        };
         diagnosis(self.survivor, Cause::Grant, Kind::Plain, Place::of(&regional.arn), reason, fix)
     }
 
@@ -331,7 +353,7 @@ impl Denial<'_> {
             // Adding a value helps only if the condition is positive, and the request met it before the failover.
             let value = self.value_to_add(condition).filter(|_| held_in_lost_region && !condition.is_negated());
             let fix = match value {
-                Some(_) => Fix::AddTo(format!("the values of {}", condition.name)),
+                Some(_) => self.extend(rule, format!("the values of {}", condition.name)),
                 None => Fix::Text(format!(
                     "Make that condition match your application's requests, and use the same condition in {}.",
                     self.lost.region()
@@ -360,13 +382,26 @@ impl Denial<'_> {
             [only] if *only == lost.arn => (Kind::OnlyLostArn, format!("names only the {}'s ARN", lost.noun())),
             _ => (Kind::UncoveredArn, format!("does not cover the key's ARN in {}", regional.region())),
         };
-        // Prefer one of the statement's own patterns with its Region replaced, and fall back to the key's exact ARN.
+
+        // Prefer one of the statement's own patterns with its Region replaced, if a condition selects its keys. Otherwise
+        // a pattern would open every key of that Region, so name the exact ARN.
+        let selects_keys =
+            rule.condition_keys().any(|key| key.starts_with("aws:resourcetag/") || key.contains("alias"));
         let value = resources
             .iter()
             .map(|arn| translate(arn, lost.region(), regional.region()))
-            .find(|pattern| matches_wildcards(pattern, &regional.arn))
+            .find(|pattern| selects_keys && matches_wildcards(pattern, &regional.arn))
             .unwrap_or_else(|| regional.arn.clone());
-        (self.about(rule, kind, &predicate, Fix::AddTo("Resource".to_owned())), Some(value))
+        (self.about(rule, kind, &predicate, self.extend(rule, "Resource".to_owned())), Some(value))
+    }
+
+    /// Returns the fix that adds values to an element of an Allow.
+    fn extend(&self, rule: &Rule, element: String) -> Fix {
+        let manages = |statement: &Statement| MANAGING_ACTIONS.iter().any(|action| statement.covers_action(action));
+        let mut sensitive = self.lost.regional.cryptographic_operations();
+        sensitive |= Operations::only(GrantOperation::CreateGrant);
+        let allowed = if rule.statement().is_some_and(manages) { None } else { Some(rule.operations & sensitive) };
+        Fix::Extend { element, allowed }
     }
 
     /// Returns a value to add to a condition's list, so that the list matches the request to the surviving Region.

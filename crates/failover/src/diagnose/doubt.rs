@@ -17,7 +17,7 @@ use super::access::{Causes, Denial, describe_deny, diagnosis};
 use crate::clients::Route;
 use crate::compare::location_keys;
 use crate::doubt::Doubt;
-use crate::findings::{Diagnosis, Fix, Remark};
+use crate::findings::{Diagnosis, Fix, Remark, policy_actions};
 use crate::kind::Kind;
 use crate::policy_names::name_of;
 use crate::probe::Probe;
@@ -235,7 +235,7 @@ pub(crate) fn unseen_callers(
         None => (
             unproven.allow,
             format!("admits callers that the check cannot list, and {target} is not known to admit them"),
-            format!("Allow the same on {target}, or"),
+            format!("Allow them {} on {target}, under the same conditions, or", policy_actions(unproven.operations)),
         ),
     };
 

@@ -213,7 +213,7 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Returns the unknown values with which a survivor may serve an attempt, unless it fails there for a known cause.
-    fn may_serve(&self, attempt: &Attempt<'_>, survivor: &Survivor<'_>) -> Option<Vec<&'s Gap>> {
+    pub(super) fn may_serve(&self, attempt: &Attempt<'_>, survivor: &Survivor<'_>) -> Option<Vec<&'s Gap>> {
         self.gaps.unknown_values().next()?;
         let (known, unknown) = self.without_guesses(attempt, self.explain_failure(attempt, Some(survivor)));
         (known.causes.is_empty() && !unknown.is_empty()).then_some(unknown)
@@ -349,8 +349,9 @@ impl<'s> KeyCheck<'s> {
         let survivor = self.survivors.iter().find(|survivor| survivor.regional.region() == side.region())?;
         let regional = &survivor.regional;
         let candidates = survivor.standby_candidates.get_or_init(|| {
-            let principals = self.representatives(&[regional, &self.lost], regional.principals(|rule| !rule.is_deny));
-            standby::candidates(&self.lost, regional, principals, self.operations)
+            let named = regional.principals(|rule| !rule.is_deny);
+            let principals = self.representatives(&[regional, &self.lost], named, self.screening);
+            standby::candidates(&self.lost, regional, principals, self.screening)
         });
         standby::twin(lost, regional, candidates, (attempt.usage.operations.first(), &attempt.request()))
     }

@@ -31,7 +31,7 @@ impl KeyCheck<'_> {
             return None;
         }
         let root = Side::new(&self.lost, actor.clone());
-        if root.denies().next().is_none() || !root.may_allow(self.operations) {
+        if root.denies().next().is_none() || !root.may_allow(self.screening) {
             return None;
         }
 
@@ -74,7 +74,7 @@ impl KeyCheck<'_> {
 
     /// Returns a guardrail that stops a request which the principal could otherwise make.
     fn guardrail_against<'a>(&self, side: &'a Side<'_>) -> Option<&'a Rule> {
-        for operation in self.operations.iter() {
+        for operation in self.operations.without_describe().iter() {
             let guardrails = || side.denies().filter(|deny| deny.layer.is_control() && deny.operations.has(operation));
             if guardrails().next().is_none() {
                 continue;
@@ -101,6 +101,7 @@ fn has_use_by_its_clients(principals: &[PrincipalUses<'_>]) -> bool {
     let is_context_denied = uses().any(|(_, usage)| usage.is_from_elsewhere);
     uses().any(|(side, usage)| {
         let is_direct = side.route(&usage.probe) == Route::Direct;
-        !usage.is_catch_all && !usage.is_from_elsewhere && (is_direct || !is_context_denied)
+        let is_real = !usage.is_catch_all && !usage.operations.without_describe().is_empty();
+        is_real && !usage.is_from_elsewhere && (is_direct || !is_context_denied)
     })
 }

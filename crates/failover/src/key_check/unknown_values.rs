@@ -134,9 +134,8 @@ impl<'s> KeyCheck<'s> {
         let selection = self.outage.selection;
         let is_planned =
             self.unknown_key_policy().is_some_and(|gap| gap.is_known_after_apply() && !selection.accepts_gap(gap));
-        // These two operations work with a disabled key, or take no alias.
-        let has_use =
-            self.operations.iter().any(|it| !matches!(it, GrantOperation::GetPublicKey | GrantOperation::CreateGrant));
+        // The other operations work with a disabled key, or take no alias.
+        let has_use = !(self.operations & Operations::cryptographic()).is_empty();
         // The root user stands for the unknown callers in the flags.
         let root = self.lost.root_arn(self.lost.key.account);
         let is_checked = selection.checks_principal(&root) && !selection.accepts_key(self.lost.key);
