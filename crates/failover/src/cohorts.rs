@@ -193,7 +193,28 @@ impl Cohorts {
 
         // The others need an Allow of their own, unless the key admits everyone.
         let admits_everyone = used.rules.iter().any(|rule| !rule.is_deny && rule.names_everyone());
-        for cohort in self.cohorts.iter().filter(|cohort| admits_everyone || cohort.may_be_allowed(used, operations)) {
+        let cohorts = self.cohorts.iter().filter(|cohort| admits_everyone || cohort.may_be_allowed(used, operations));
+        chosen.extend(self.split(cohorts, &marks, &alone));
+        chosen
+    }
+
+    /// Returns representatives of all principals. Each stands for its peers on all of `keys`.
+    pub(crate) fn everyone(&self, keys: &[&RegionalKey<'_>]) -> Vec<Representative> {
+        let mut marks = self.marks(keys);
+        let named = keys.iter().flat_map(|regional| regional.principals(|_| true));
+        named.filter_map(|name| self.by_name.get(&name)).for_each(|index| marks[*index] = ALONE);
+        self.split(self.cohorts.iter(), &marks, &BTreeSet::new())
+    }
+
+    /// Returns a representative for each mark in each of some cohorts, without the principals in `alone`.
+    fn split<'c>(
+        &self,
+        cohorts: impl Iterator<Item = &'c Cohort>,
+        marks: &[u64],
+        alone: &BTreeSet<usize>,
+    ) -> Vec<Representative> {
+        let mut chosen = Vec::<Representative>::new();
+        for cohort in cohorts {
             let mut positions = BTreeMap::<u64, usize>::new();
             for &index in &cohort.members {
                 let actor = self.actors[index].clone();
@@ -221,6 +242,10 @@ impl Cohorts {
             let bit = if test.is_coarse || number >= 63 { ALONE } else { 1 << number };
             self.passing(test).iter().for_each(|index| marks[*index] |= bit);
         }
+
+        // The keys at the ends of a copy have different IDs, and a principal's rules may list any of them.
+        let listing = keys.iter().filter_map(|regional| self.by_key_id.get(&regional.key.id)).flatten();
+        listing.for_each(|index| marks[*index] = ALONE);
         marks
     }
 

@@ -79,18 +79,7 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
     }
 
     // Gather each field's values from the rules of all sides, and combine them.
-    let mut derivation = Derivation {
-        lost,
-        survivors,
-        operation,
-        accounts,
-        choices: Choices::new(),
-        patterns: BTreeMap::new(),
-        thresholds: BTreeMap::new(),
-        witnesses: BTreeSet::new(),
-        tests_grant_for_service: false,
-        doubts: Vec::new(),
-    };
+    let mut derivation = Derivation::new(lost, survivors, operation, accounts);
     for side in sides() {
         for (rule, _) in side.rules_for(operation) {
             derivation.add_rule(side, rule);
@@ -99,7 +88,72 @@ pub(crate) fn probes(lost: &Side<'_>, survivors: &[Side<'_>], operation: GrantOp
     derivation.finish()
 }
 
-impl Derivation<'_> {
+/// Returns the values that a service leaves open in its requests, as probes without a service or an encryption context.
+/// Each side comes with the forms that the service may give its request. There is at least one probe.
+pub(crate) fn probes_around<'a>(sides: &[(&'a Side<'a>, &[Probe])], operation: GrantOperation) -> Probes {
+    let Some((first, _)) = sides.first() else {
+        return Probes { requests: vec![Probe::default()], locations: vec![Probe::default()], doubts: Vec::new() };
+    };
+
+    let accounts = vec![first.regional.key.account.to_string(), OTHER_ACCOUNT.to_owned()];
+    let mut derivation = Derivation::new(first, &[], operation, accounts);
+    for (side, forms) in sides {
+        for rule in open_rules(side, forms, operation) {
+            for key in rule.variables.iter().filter(|key| is_open(side, key)) {
+                derivation.add_doubt(Doubt::Values(key.clone()));
+            }
+            for condition in rule.conditions.iter().filter(|condition| is_open(side, &condition.key)) {
+                derivation.add_condition(side, condition, &mut Probe::default());
+            }
+        }
+    }
+
+    derivation.choices.remove(&Field::ViaService);
+    let mut probes = derivation.finish();
+    if probes.requests.is_empty() {
+        probes.requests.push(Probe::default());
+    }
+    probes
+}
+
+/// Returns the rules that one of the forms of a service's request meets or misses, depending on the values left open.
+pub(crate) fn open_rules<'r>(
+    side: &'r Side<'r>,
+    forms: &'r [Probe],
+    operation: GrantOperation,
+) -> impl Iterator<Item = &'r Rule> {
+    let may_meet = |rule: &Rule, form: &Probe| {
+        side.unmet_conditions(rule, form).iter().all(|it| is_open(side, &it.key) || it.has_variable())
+    };
+    let rules = side.rules_for(operation).map(|(rule, _)| rule);
+    rules.filter(move |rule| {
+        rule.condition_keys().any(|key| is_open(side, key)) && forms.iter().any(|form| may_meet(rule, form))
+    })
+}
+
+/// Returns whether a lowercase condition key can have different values in a service's request. A service uses TLS.
+fn is_open(side: &Side<'_>, key: &str) -> bool {
+    let is_fixed =
+        matches!(value_source(key), ValueSource::ViaService | ValueSource::ContextPair | ValueSource::ContextPairNames);
+    !is_fixed && key != "aws:securetransport" && side.is_variable(key)
+}
+
+impl<'a> Derivation<'a> {
+    fn new(lost: &'a Side<'a>, survivors: &'a [Side<'a>], operation: GrantOperation, accounts: Vec<String>) -> Self {
+        Self {
+            lost,
+            survivors,
+            operation,
+            accounts,
+            choices: Choices::new(),
+            patterns: BTreeMap::new(),
+            thresholds: BTreeMap::new(),
+            witnesses: BTreeSet::new(),
+            tests_grant_for_service: false,
+            doubts: Vec::new(),
+        }
+    }
+
     /// Adds the values that a rule's conditions name, and the rule's witness.
     fn add_rule(&mut self, side: &Side<'_>, rule: &Rule) {
         // If a policy variable such as `${aws:userid}` varies, the rule compares with no fixed value that could be

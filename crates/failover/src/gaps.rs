@@ -6,14 +6,14 @@
 //! The user accepts a gap with `--accept-gap`. If the gap names its keys or its principal, that also accepts the failures
 //! that it may repair. A gap that names neither could excuse every failure, so those count as broken again.
 //!
-//! If a gap is one unknown value, as in a plan, `key_check::unknown_values` decides which failures depend on it.
+//! If a gap is one unknown value, as in a plan, `unknown_values` decides which failures depend on it.
 
 use std::collections::{BTreeSet, HashMap};
 
 use keyrum_service::open_doubts;
 use keyrum_state::{KeyRef, State};
 use keyrum_types::text::shell_quote;
-use keyrum_types::{Arn, Region};
+use keyrum_types::{Arn, KeyId, Region};
 
 use crate::findings::{Diagnosis, Fix, Remark, without_key};
 use crate::kind::Kind;
@@ -35,8 +35,8 @@ pub(crate) struct Gaps<'g> {
 /// The gaps that concern one key when its Region is lost.
 pub(crate) struct KeyGaps<'g> {
     gaps: Vec<&'g Gap>,
-    lost_region: &'g Region,
-    selection: &'g Selection,
+    pub(crate) lost_region: &'g Region,
+    pub(crate) selection: &'g Selection,
 }
 
 /// How a gap changes a failure that would be certain without it.
@@ -78,6 +78,46 @@ impl<'g> Gaps<'g> {
         all.any(|gap| is_about(gap, actor) || is_grant_to(gap, actor))
     }
 
+    /// Returns a permission that a plan knows only after the apply.
+    pub(crate) fn unknown_permission(&self) -> Option<&'g Gap> {
+        self.unknown_permissions().next()
+    }
+
+    /// Returns such a permission that may be a principal's. One that names no principal excuses nothing once it is accepted.
+    pub(crate) fn unknown_permission_of(&self, actor: &Actor, selection: &Selection) -> Option<&'g Gap> {
+        let is_anyones = |gap: &Gap| gap.principal.is_none() && !selection.accepts_gap(gap);
+        self.unknown_permissions().find(|gap| is_anyones(gap) || is_about(gap, actor))
+    }
+
+    fn unknown_permissions(&self) -> impl Iterator<Item = &'g Gap> {
+        self.general.iter().copied().filter(|gap| gap.kind == GapKind::Permissions && gap.is_known_after_apply())
+    }
+
+    /// Returns whether a plan has a key or an alias that could not be loaded before its apply.
+    pub(crate) fn may_get_key_from_apply(&self) -> bool {
+        self.general.iter().chain(self.by_key_id.values().flatten()).any(|gap| {
+            gap.is_known_after_apply()
+                && (gap.kind == GapKind::Key || matches!(gap.value, Some(UnknownValue::Alias(_))))
+        })
+    }
+
+    /// Returns the gaps that may repair a request for the key at one end of a copy, which has an ID and a Region.
+    pub(crate) fn of_copy(
+        &self,
+        id: KeyId,
+        region: &Region,
+        lost_region: &'g Region,
+        selection: &'g Selection,
+    ) -> KeyGaps<'g> {
+        let concerns = |gap: &&Gap| match gap.kind {
+            GapKind::Key => false,
+            GapKind::KeySettings => gap.region.as_ref().is_none_or(|own| own == region),
+            GapKind::Permissions => true,
+        };
+        let named = self.by_key_id.get(id.to_string().as_str()).into_iter().flatten();
+        KeyGaps { gaps: named.chain(&self.general).copied().filter(concerns).collect(), lost_region, selection }
+    }
+
     /// Returns the gaps that concern a key. `survivors` are the Regions of its replicas that may take over, and `to` is
     /// the only Region that may, if there is one.
     pub(crate) fn of_key(
@@ -113,6 +153,11 @@ impl<'g> KeyGaps<'g> {
         self.gaps.iter().copied().filter(|gap| gap.value.is_some())
     }
 
+    /// Returns whether a gap may be a replica of the key.
+    pub(crate) fn may_supply_replica(&self) -> bool {
+        self.gaps.iter().any(|gap| gap.kind == GapKind::Key)
+    }
+
     /// Returns how the gaps change a principal's failure with this cause, or `None` if it stays broken.
     pub(crate) fn excuse(&self, cause: Cause, actor: &Actor) -> Option<Excuse<'g>> {
         let repairing = || self.gaps.iter().copied().filter(|gap| self.may_repair(gap, cause, actor));
@@ -132,7 +177,7 @@ impl<'g> KeyGaps<'g> {
 
     /// Returns whether the part that a gap lacks could remove a principal's failure with this cause.
     fn may_repair(&self, gap: &Gap, cause: Cause, actor: &Actor) -> bool {
-        // `key_check::unknown_values` has already taken out the failures that depend on such a value.
+        // `unknown_values` has already taken out the failures that depend on such a value.
         if gap.is_known_after_apply() && !self.selection.accepts_gap(gap) {
             return false;
         }

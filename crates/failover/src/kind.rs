@@ -35,9 +35,27 @@ pub(crate) enum Kind {
     ResourceGrants,
 
     // Replicated data.
-    CopiedData,
     CopyKeyInOtherRegion,
     CopyUnderDefaultKey,
+    CopyWithoutKey,
+    AsymmetricCopyKey,
+    FailedReplica,
+    /// A replication rule does not opt in to SSE-KMS.
+    SkippedObjects,
+    PartialCopy,
+    UncopiedEnd,
+    /// A principal calls KMS without a service, with a key that has no replica.
+    DirectUse,
+    /// No surviving end allows a principal's data action.
+    DataAction,
+    UndefinedEnd,
+    UndefinedCopyKey,
+    UnknownCopyValue,
+    UnverifiedService,
+    /// Only one of two buckets has a Bucket Key.
+    UnsettledContext,
+    DenyOfGrants,
+    UnjudgedConsumer,
 
     // Doubts.
     Location(String),

@@ -25,16 +25,21 @@ pub(crate) struct UnevaluatedPolicy {
     pub(crate) regional: Operations,
 }
 
+/// The rest of each line, by policy name.
+static SUMMARIES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
+    let lines = include_str!("managed_policies.txt").lines();
+    lines.map(|line| line.split_once(' ').unwrap_or((line, ""))).collect()
+});
+
+/// Returns whether Keyrum knows of the AWS managed policy with an ARN. Any other may allow anything.
+pub(crate) fn is_listed(arn: &str) -> bool {
+    arn.rsplit('/').next().is_some_and(|name| SUMMARIES.contains_key(name))
+}
+
 impl UnevaluatedPolicy {
     /// Returns the policy with an ARN, or `None` if it is known to cover no operation. A policy that is not listed
     /// counts as regional and as covering every operation.
     pub(crate) fn find(arn: &str) -> Option<Self> {
-        // The rest of each line, by policy name.
-        static SUMMARIES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
-            let lines = include_str!("managed_policies.txt").lines();
-            lines.map(|line| line.split_once(' ').unwrap_or((line, ""))).collect()
-        });
-
         let name = arn.rsplit('/').next()?;
         let summary = SUMMARIES.get(name);
         let may_have = |word: &str| summary.is_none_or(|words| words.split(' ').any(|other| other == word));
