@@ -142,9 +142,7 @@ impl DevCluster {
         let regions: Vec<String> = self.address.regions()?.iter().map(region).collect();
         // Only a cluster that has loaded CloudFormation templates reports `stacks`.
         let stacks = self.ready.get("stacks").map(|stacks| format!(",\"stacks\":{stacks}"));
-        // The cluster gets the project file's settings as flags, so it does not list that file.
-        let mut inputs = self.ready["inputs"].as_array().cloned().unwrap_or_default();
-        inputs.extend(project.map(|file| Value::from(file.to_string_lossy())));
+        let inputs = self.ready["inputs"].as_array().cloned().unwrap_or_default();
         let project = project.map(|file| format!(",\"project\":{}", Value::from(file.to_string_lossy())));
         let text = format!(
             "{{\"endpoint\":\"{endpoint}\",\"seeded\":{},\"regions\":{{{}}},\"inputs\":{}{}{}}}\n",

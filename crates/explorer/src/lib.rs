@@ -56,7 +56,6 @@ use std::process::ExitCode;
 use futures_util::future::{join_all, try_join_all};
 use keyrum_control::Failure;
 use keyrum_control::signals::INTERRUPTED;
-use keyrum_lab::outputs::{check_writable, write_output};
 use keyrum_runtime::World;
 use keyrum_terminal::output;
 use tokio::time::{Instant, sleep};
@@ -76,8 +75,7 @@ pub use pattern::{CRYPTOGRAPHIC, CallPattern};
 pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output = ()>) -> Result<ExitCode, Failure> {
     let started_at = Instant::now();
     let accepted = options.accept.as_deref().map(AcceptRule::read).transpose()?;
-    let files = [("--output", &options.report), ("--junit", &options.junit), ("--json-file", &options.json)];
-    check_writable(&files)?;
+    options.reports.check()?;
 
     // Start one cluster for each *job*, a worker that runs cases in parallel with the others.
     let mut interrupted = std::pin::pin!(interrupted);
@@ -128,14 +126,5 @@ pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output =
 /// Prints the result, and writes the requested report files.
 fn print_and_write(result: &Exploration, options: &ExploreOptions) -> Result<(), Failure> {
     output::report_line(&result.to_string(), &result.json())?;
-    if let Some(file) = &options.report {
-        write_output("--output", file, exploration::html::report(result).as_bytes())?;
-    }
-    if let Some(file) = &options.junit {
-        write_output("--junit", file, result.junit().as_bytes())?;
-    }
-    if let Some(file) = &options.json {
-        write_output("--json-file", file, result.json().as_bytes())?;
-    }
-    Ok(())
+    options.reports.write(|| exploration::html::report(result), || result.junit(), || result.json())
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use keyrum_control::role_session::SessionRequest;
 use keyrum_endpoint::forward::UpstreamUrl;
 use keyrum_lab::formatting::shell_quote;
+use keyrum_lab::outputs::ReportFiles;
 
 use crate::fault::Fault;
 use crate::pattern::CallPattern;
@@ -40,11 +41,7 @@ pub struct ExploreOptions {
     pub no_fork: bool,
     pub budget: Option<Duration>,
     pub timeout: Option<Duration>,
-    /// The HTML report of `--output`.
-    pub report: Option<PathBuf>,
-    pub junit: Option<PathBuf>,
-    /// The file of `--json-file`.
-    pub json: Option<PathBuf>,
+    pub reports: ReportFiles,
     pub forward: Option<UpstreamUrl>,
     /// Whether an outage leaves the forwarded services up, as with `--all-services=false`.
     pub spares_forwarded: bool,
@@ -63,7 +60,11 @@ impl ExploreOptions {
     /// Returns the arguments of `keyrum dev`.
     pub(crate) fn dev_arguments(&self) -> Vec<OsString> {
         let mut arguments = [&self.cluster_flags[..], &self.dev_args].concat();
-        arguments.push("--no-project".into());
+        // The flags replace all of the file's settings but `[failover]`. A pipe cannot be read again.
+        arguments.push(match self.project.as_ref().filter(|file| file.is_file()) {
+            Some(file) => OsString::from_iter(["--project=".as_ref(), file.as_os_str()]),
+            None => "--no-project".into(),
+        });
         // `--forward` names the *upstream*, which serves the other AWS services. The cluster needs it too, for the
         // requests that concern both, such as AssumeRole.
         arguments.extend(self.forward.iter().map(|url| format!("--forward={url}").into()));

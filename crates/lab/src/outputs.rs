@@ -56,6 +56,44 @@ impl Outputs {
     }
 }
 
+/// The files to which a command writes one result in several formats.
+#[derive(Debug, Clone, Default)]
+pub struct ReportFiles {
+    /// The file of `--output`.
+    pub html: Option<PathBuf>,
+    /// The file of `--junit`.
+    pub junit: Option<PathBuf>,
+    /// The file of `--json-file`.
+    pub json: Option<PathBuf>,
+}
+
+impl ReportFiles {
+    fn with_flags(&self) -> [(&str, &Option<PathBuf>); 3] {
+        [("--output", &self.html), ("--junit", &self.junit), ("--json-file", &self.json)]
+    }
+
+    /// Checks that the requested files can be written.
+    pub fn check(&self) -> Result<(), Failure> {
+        check_writable(&self.with_flags())
+    }
+
+    /// Renders and writes each format that is requested.
+    pub fn write(
+        &self,
+        html: impl Fn() -> String,
+        junit: impl Fn() -> String,
+        json: impl Fn() -> String,
+    ) -> Result<(), Failure> {
+        let renderers: [&dyn Fn() -> String; 3] = [&html, &junit, &json];
+        for ((flag, file), render) in self.with_flags().into_iter().zip(renderers) {
+            if let Some(file) = file {
+                write_output(flag, file, render().as_bytes())?;
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Checks that the files of these flags can be written, and would not replace each other.
 pub fn check_writable(files: &[(&str, &Option<PathBuf>)]) -> Result<(), Failure> {
     let resolved = |file: &Path| file.canonicalize().or_else(|_| std::path::absolute(file)).ok();

@@ -7,9 +7,7 @@
 //! A *finding* groups the failed cases that have one cause, and is numbered from 1. A case is *accepted* if it did not
 //! pass and the user's `--accept` file lists it.
 
-use std::fmt::Write as _;
-
-use keyrum_lab::report::Html;
+use keyrum_lab::report::junit::{Problem, ProblemKind, TestCase, TestSuite};
 
 use super::{Case, Exploration, Verdict};
 
@@ -20,49 +18,41 @@ impl Exploration {
     pub(crate) fn junit(&self) -> String {
         // The test case for the whole exploration. `reasons` say why it is incomplete, and `baseline_output` is what
         // the command last printed if it failed even without faults.
-        let errors = usize::from(!self.reasons.is_empty());
-        let mut cases = String::from("<testcase classname=\"explore\" name=\"the exploration is complete\">");
-        if let Some(reason) = self.reasons.first() {
-            let details = [&self.reasons[..], &self.baseline_output].concat().join("\n");
-            cases += &element("error", reason, &details);
-        }
-        cases += "</testcase>\n";
+        let incomplete = self.reasons.first().map(|reason| Problem {
+            kind: ProblemKind::Error,
+            message: reason.clone(),
+            details: [&self.reasons[..], &self.baseline_output].concat().join("\n"),
+        });
+        let name = "the exploration is complete".to_owned();
+        let mut cases =
+            vec![TestCase { class: "explore".to_owned(), name, problem: incomplete, ..TestCase::default() }];
 
-        // One test case for each case. Of a case's `findings`, `finding` is the one that decided its verdict.
-        let mut failures = 0;
-        let mut skipped = 0;
-        for (call, fault, case) in self.cases() {
-            let result = match case.finding {
-                Some(number) => {
-                    failures += 1;
-                    element("failure", &self.findings[number - 1].title, &self.failure_details(case))
-                }
-                None if matches!(case.verdict, Verdict::Passed | Verdict::FailedSafely) => String::new(),
-                None => {
-                    skipped += 1;
-                    let mut details = case.unclear_evidence();
-                    details.push(case.replay.clone());
-                    element("skipped", &skip_reason(case), &details.join("\n"))
-                }
-            };
-            let _ = writeln!(
-                cases,
-                "<testcase classname=\"{}\" name=\"{fault}\" time=\"{:.3}\">{result}</testcase>",
-                Html(&call.id),
-                case.took_ms as f64 / 1e3
-            );
-        }
+        cases.extend(self.cases().map(|(call, fault, case)| TestCase {
+            class: call.id.clone(),
+            name: fault.to_string(),
+            took_ms: Some(case.took_ms),
+            problem: self.problem(case),
+            output: String::new(),
+        }));
+        let name = format!("keyrum lab explore -- {}", self.command);
+        TestSuite { name, took_ms: Some(self.took_ms), cases, ..TestSuite::default() }.to_xml()
+    }
 
-        let xml = format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n<testsuite name=\"{}\" tests=\"{}\" \
-             failures=\"{failures}\" errors=\"{errors}\" skipped=\"{skipped}\" time=\"{:.3}\">\n{cases}</testsuite>\n\
-             </testsuites>\n",
-            Html(&format!("keyrum lab explore -- {}", self.command)),
-            self.cases().count() + 1,
-            self.took_ms as f64 / 1e3
-        );
-        // XML forbids these two characters.
-        xml.replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}")
+    /// Returns why a case has not passed. Of its `findings`, `finding` is the one that decided its verdict.
+    fn problem(&self, case: &Case) -> Option<Problem> {
+        match case.finding {
+            Some(number) => Some(Problem {
+                kind: ProblemKind::Failure,
+                message: self.findings[number - 1].title.clone(),
+                details: self.failure_details(case),
+            }),
+            None if matches!(case.verdict, Verdict::Passed | Verdict::FailedSafely) => None,
+            None => {
+                let mut details = case.unclear_evidence();
+                details.push(case.replay.clone());
+                Some(Problem { kind: ProblemKind::Skipped, message: skip_reason(case), details: details.join("\n") })
+            }
+        }
     }
 
     /// Returns the explanation and the evidence of each of a case's findings, and then its replay command.
@@ -76,9 +66,4 @@ impl Exploration {
 fn skip_reason(case: &Case) -> String {
     let accepted = if case.accepted { "accepted: " } else { "" };
     format!("{accepted}{}", case.verdict.description())
-}
-
-/// Returns an XML element with a `message` attribute, and `details` as its text.
-fn element(name: &str, message: &str, details: &str) -> String {
-    format!("<{name} message=\"{}\">{}</{name}>", Html(message), Html(details))
 }

@@ -13,7 +13,7 @@ use keyrum_explorer::{CRYPTOGRAPHIC, CallPattern, ExploreOptions, Fault};
 use keyrum_node::project::ProjectSettings;
 use keyrum_node::switch::Switch;
 
-use super::headings::{CASES, CLUSTER, OUTPUT, RUNS};
+use super::headings::{CASES, CLUSTER, RUNS};
 
 #[derive(Debug, Args)]
 #[command(mut_args(super::project::describe_default_regions))]
@@ -84,15 +84,8 @@ pub(crate) struct LabExplore {
     /// time without faults, plus 30s, or plus 70s if the fault is that KMS never responds]
     #[arg(long, value_parser = super::parse_whole_millis, value_name = "DURATION", help_heading = RUNS)]
     timeout: Option<Duration>,
-    /// Write an HTML report to this file
-    #[arg(long = "output", short = 'o', value_name = "FILE.html", help_heading = OUTPUT)]
-    report: Option<PathBuf>,
-    /// Write a JUnit report to this file
-    #[arg(long, value_name = "FILE.xml", help_heading = OUTPUT)]
-    junit: Option<PathBuf>,
-    /// Write the result as JSON to this file
-    #[arg(long, value_name = "FILE.json", help_heading = OUTPUT)]
-    json_file: Option<PathBuf>,
+    #[command(flatten)]
+    reports: super::outputs::ReportFlags,
     #[command(flatten)]
     pub(crate) choice: super::ProjectChoice,
     #[command(flatten)]
@@ -152,9 +145,7 @@ impl From<LabExplore> for ExploreOptions {
             no_fork: args.no_fork,
             budget: args.budget,
             timeout: args.timeout,
-            report: args.report,
-            junit: args.junit,
-            json: args.json_file,
+            reports: args.reports.into(),
             forward: args.forward,
             spares_forwarded: args.all_services == Some(false),
             project: args.choice.project,

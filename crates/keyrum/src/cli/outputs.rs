@@ -1,4 +1,4 @@
-//! Keeps the output flags of all commands from destroying an input.
+//! Defines the flags of report files, and keeps the output flags of all commands from destroying an input.
 //!
 //! The check works on the parsed command line before any command runs, so a command cannot forget it.
 
@@ -6,9 +6,10 @@ use std::fs::Metadata;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use clap::{ArgMatches, Command};
-use keyrum_lab::outputs::Outputs;
+use clap::{ArgMatches, Args, Command};
+use keyrum_lab::outputs::{Outputs, ReportFiles};
 
+use super::headings::OUTPUT;
 use super::lab::Lab;
 use crate::input_kind;
 
@@ -20,6 +21,25 @@ const NEVER_REPLACING: [&str; 3] = ["cluster backup", "cluster bundle", "domain-
 
 /// The most seeds of `keyrum lab run` whose outputs are checked. Running that many takes days.
 const CHECKED_SEEDS_MAX: u64 = 100_000;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ReportFlags {
+    /// Write an HTML report to this file
+    #[arg(long = "output", short = 'o', value_name = "FILE.html", help_heading = OUTPUT)]
+    report: Option<PathBuf>,
+    /// Write a JUnit report to this file
+    #[arg(long, value_name = "FILE.xml", help_heading = OUTPUT)]
+    junit: Option<PathBuf>,
+    /// Write the result as JSON to this file
+    #[arg(long, value_name = "FILE.json", help_heading = OUTPUT)]
+    json_file: Option<PathBuf>,
+}
+
+impl From<ReportFlags> for ReportFiles {
+    fn from(flags: ReportFlags) -> Self {
+        Self { html: flags.report, junit: flags.junit, json: flags.json_file }
+    }
+}
 
 /// The paths on a command line.
 #[derive(Debug, Default)]
