@@ -114,7 +114,10 @@ impl Backend {
             "failover" => {
                 let request = query.get("request").map_or("{}", String::as_str);
                 let request = parse_body(request.as_bytes())?;
-                Ok(json!(self.controller.check_failover(request).await?))
+                let mut report = self.controller.check_failover(request).await?;
+                // The page does not show this list, which names every principal of every key.
+                report.judged.clear();
+                Ok(json!(report))
             }
             "keys" => {
                 let admin = self.best_node(&region_parameter(query)?).await?;

@@ -107,6 +107,8 @@ pub struct RunningCluster {
     pub client_context: Vec<ClientCondition>,
     /// The failover check's gaps for the edits of the cluster's files that its start has not applied.
     pub(crate) gaps: Vec<keyrum_failover::Gap>,
+    /// The project file with which the cluster was started.
+    pub(crate) project: Option<PathBuf>,
     directory: PathBuf,
     /// The connection to the supervisor, or `None` for standalone nodes.
     supervisor: Option<SupervisorLink>,
@@ -148,6 +150,7 @@ impl RunningCluster {
             order,
             client_context: run.client_context,
             gaps: run.gaps,
+            project: run.project,
             directory: directory.to_owned(),
             supervisor: Some(link),
             is_single_process,
@@ -207,6 +210,7 @@ impl RunningCluster {
             order,
             client_context: Vec::new(),
             gaps: Vec::new(),
+            project: None,
             directory: data_dir.root().to_owned(),
             supervisor: None,
             is_single_process: false,

@@ -4,13 +4,21 @@
 //! A state is read as for a backup, so the check needs the nodes' admin API, as `keyrum policy explain` does. The state's
 //! secrets stay sealed. Each state is linearizable, but the states are not one consistent cut.
 
+mod settings;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
 use futures_util::future::join_all;
 use keyrum_endpoint::api_faults::CallFilter;
 use keyrum_endpoint::forward::Marker;
+pub use keyrum_failover::{
+    Accepted, Finding, Flag, Judged, JudgedKind, Member, NotSeen, NotSeenKind, Outage, Provenance,
+};
 use keyrum_failover::{CheckError, Cluster, RecordedCalls, Unreachable};
 pub use keyrum_failover::{
     DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PREDICTED_POLICIES, Place, Report,
-    Request, Source, Status, UnknownValue, consumer,
+    Request, Source, Status, UnknownValue, consumer, restricts_examined_operations,
 };
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::faults::{Fault, FaultScope};
@@ -19,8 +27,9 @@ use keyrum_server::admin::{Chunk, RecoveryRequest};
 use keyrum_service::PinnedState;
 use keyrum_state::State;
 use keyrum_state::codec::StateDecoder;
-use keyrum_types::{Region, UnixMillis};
+use keyrum_types::{LogIndex, Region, UnixMillis};
 
+pub use self::settings::check_with_project;
 use crate::discovery::RunningCluster;
 use crate::region_client::RegionClient;
 use crate::supervisor::protocol::{self, ApiFaultRequest, Reply};
@@ -28,16 +37,37 @@ use crate::{ControlError, Failure};
 
 /// Returns what breaks if a Region is lost. Changes nothing, and starts no Region.
 pub(crate) async fn check(running: &RunningCluster, request: Request) -> Result<Report, ControlError> {
-    let cluster = read_cluster(running).await;
-    let report = World::real().blocking.run(move || keyrum_failover::check(&cluster, &request)).await;
-    report.map_err(|error| match error {
+    let project = if request.no_project { None } else { settings::read_project(running).await? };
+    check_with_project(request, project.as_ref(), |request| check_cluster(running, request)).await
+}
+
+async fn check_cluster(running: &RunningCluster, mut request: Request) -> Result<Report, ControlError> {
+    let (cluster, log_positions) = read_cluster(running).await;
+    if request.client_context.is_empty() {
+        request.client_context.clone_from(&cluster.client_context);
+    }
+    let provenance = Provenance {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        time: humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(cluster.now.0)).to_string(),
+        settings: settings::in_effect(&request),
+        inputs: BTreeMap::new(),
+        log_positions,
+    };
+
+    let check = move || {
+        let mut report = keyrum_failover::check(&cluster, &request)?;
+        report.provenance = Some(provenance);
+        report.conclude();
+        Ok(report)
+    };
+    World::real().blocking.run(check).await.map_err(|error| match error {
         CheckError::Invalid(message) => ControlError::Invalid(message),
         CheckError::NoKeys(message) => ControlError::NotFound(message),
     })
 }
 
-/// Returns what the check needs to know about a cluster.
-async fn read_cluster(running: &RunningCluster) -> Cluster {
+/// Returns what the check needs to know about a cluster, and the log index at which each Region was read.
+async fn read_cluster(running: &RunningCluster) -> (Cluster, BTreeMap<Region, LogIndex>) {
     let world = World::real();
     let mut cluster = Cluster {
         regions: running.order.clone(),
@@ -49,14 +79,18 @@ async fn read_cluster(running: &RunningCluster) -> Cluster {
         now: world.clock.now(),
     };
     let states = join_all(running.order.iter().map(|region| read_state(running, region))).await;
+    let mut log_positions = BTreeMap::new();
     for (region, state) in running.order.iter().zip(states) {
         let error = state.as_ref().err().map(ToString::to_string);
         if let Some(error) = injected_outage(running, region, cluster.now).or(error) {
             cluster.unreachable.push(Unreachable { region: region.clone(), error });
         }
-        cluster.states.extend(state.ok());
+        if let Ok((state, index)) = state {
+            cluster.states.push(state);
+            log_positions.insert(region.clone(), index);
+        }
     }
-    cluster
+    (cluster, log_positions)
 }
 
 /// Returns the gaps of what has gone to the emulator behind `--forward`.
@@ -86,15 +120,15 @@ async fn forwarded_gaps(world: &World, cluster: &RunningCluster) -> Vec<Gap> {
     gaps
 }
 
-/// Returns a Region's latest state.
-pub(crate) async fn read_state(cluster: &RunningCluster, region: &Region) -> Result<State, Failure> {
+/// Returns a Region's latest state, and its index in the log.
+pub(crate) async fn read_state(cluster: &RunningCluster, region: &Region) -> Result<(State, LogIndex), Failure> {
     let admin = RegionClient::of(cluster, region).serving_node().await?;
     let pinned: PinnedState = admin.recovery(&RecoveryRequest::Pin).await?;
     let mut decoder = StateDecoder::new();
     while let Some(Chunk(chunk)) = admin.recovery(&RecoveryRequest::Chunk(pinned.handle)).await? {
         decoder.push(&chunk)?;
     }
-    Ok(decoder.finish()?)
+    Ok((decoder.finish()?, pinned.summary.index))
 }
 
 /// Describes a fault that keeps all clients from a Region, although its admin API still responds.

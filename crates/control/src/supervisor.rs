@@ -47,7 +47,7 @@ use keyrum_types::Region;
 use tokio::sync::{Notify, RwLock, watch};
 
 use crate::admin_client::AdminClient;
-use crate::discovery::run_file::ClusterAddresses;
+use crate::discovery::run_file::{ClusterAddresses, RunSettings};
 use crate::faults::ledger::Ledger;
 use crate::host::{NodeHost, ProcessState};
 use crate::provision::Provision;
@@ -70,7 +70,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 pub struct SupervisorSettings {
     /// Where to write the ready file.
     pub ready_file: Option<PathBuf>,
-    /// The project file, which the ready file names.
+    /// The project file, which the ready file names. The failover check reads its table `[failover]`.
     pub project: Option<PathBuf>,
     /// The seed files and the identity file, which the ready file names too.
     pub inputs: Vec<PathBuf>,
@@ -233,16 +233,16 @@ impl Supervisor {
             return Ok(addresses);
         }
 
-        let socket = listeners.socket.as_deref();
+        let settings = RunSettings {
+            control: listeners.socket.as_deref(),
+            first_use: self.settings.first_use,
+            disposable: self.settings.is_disposable,
+            client_context: &self.settings.client_context,
+            gaps: self.settings.provision.gaps(),
+            project: self.settings.project.as_ref().map(|file| file.display().to_string()),
+        };
         addresses
-            .write_run_file(
-                &data_dir.run_file(),
-                socket,
-                self.settings.first_use,
-                self.settings.is_disposable,
-                &self.settings.client_context,
-                &self.settings.provision.gaps(),
-            )
+            .write_run_file(&data_dir.run_file(), &settings)
             .inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         self.has_run_file.store(true, Ordering::SeqCst);
         Ok(addresses)

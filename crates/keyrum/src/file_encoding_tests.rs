@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use keyrum_node::project::ProjectSettings;
+use keyrum_node::project::ProjectFile;
 use keyrum_node::topology::Topology;
 use keyrum_operator::identities::IdentitiesFile;
 use keyrum_provision::first_use::FirstUsePolicy;
@@ -43,7 +43,8 @@ fn user_files_load_in_common_encodings() {
         Ok(_) => Ok(()),
         Err(error) => Err(error.to_string()),
     };
-    let project: Loader<'_> = &|| ProjectSettings::read(&file).map(|read| assert_eq!(read.deployment.regions, regions));
+    let project: Loader<'_> =
+        &|| ProjectFile::read(&file).map(|read| assert_eq!(read.settings.deployment.regions, regions));
     for (load, text) in [(project, PROJECT), (topology, TOPOLOGY), (identities, IDENTITIES), (seeds, SEEDS)] {
         // Plain UTF-8 loads, and so do UTF-8 and UTF-16 with a byte order mark and CRLF line endings.
         let with_bom = format!("\u{feff}{}", text.replace('\n', "\r\n"));

@@ -66,6 +66,9 @@ pub(crate) fn of_file(file: &Path) -> Option<&'static str> {
     if SCRIPT_EXTENSIONS.iter().any(|known| file.extension() == Some(known.as_ref())) {
         return Some("a script");
     }
+    if file.ends_with(crate::project::FILE_NAME) {
+        return Some("a project file");
+    }
     let mut bytes = Vec::new();
     let read = File::open(file).and_then(|file| file.take(SEARCHED_BYTES_MAX).read_to_end(&mut bytes));
     // A container that ran as another user may have left its ready file, which only that user can read.

@@ -10,7 +10,7 @@ use keyrum_control::ControlError;
 use keyrum_control::discovery::{RunningCluster, ephemeral};
 use keyrum_endpoint::forward::localstack_enforces_iam;
 use keyrum_node::deployment::Deployment;
-use keyrum_node::project::{ProjectSettings, ProjectSwitches};
+use keyrum_node::project::{FailoverSettings, ProjectFile, ProjectSettings, ProjectSwitches};
 use keyrum_terminal::output;
 use serde_json::{Map, Value, json};
 
@@ -19,7 +19,7 @@ use crate::cli::{self, CliCommand, Cluster, ClusterSelector, Lab, NamedProject, 
 use crate::exit_status::DistinctFailure;
 use crate::selection::{self, Selection};
 
-const FILE_NAME: &str = "keyrum.toml";
+pub(crate) const FILE_NAME: &str = "keyrum.toml";
 
 /// The settings that apply to a command, and where they came from.
 #[derive(Debug, Clone, Default)]
@@ -27,6 +27,8 @@ pub(crate) struct Project {
     /// The absolute path of the project file, if there is one.
     pub(crate) file: Option<PathBuf>,
     pub(crate) settings: ProjectSettings,
+    /// The file as it was read.
+    pub(crate) contents: Option<ProjectFile>,
     /// The keys of the file that a flag or variable replaces.
     overridden: Vec<String>,
 }
@@ -35,13 +37,9 @@ impl Project {
     /// Reads the chosen file, and replaces its settings with those that are given.
     fn read(given: ShowProject) -> Result<Self, Failure> {
         let ShowProject { choice, settings: mut overrides } = given;
-        let file = match choice.project {
-            Some(file) => Some(std::path::absolute(file)?),
-            None if choice.no_project => None,
-            None => discover()?,
-        };
-        let from_file = file.as_deref().map(ProjectSettings::read).transpose();
-        let mut from_file = from_file.map_err(DistinctFailure::Usage)?.unwrap_or_default();
+        let file = locate(choice)?;
+        let contents = file.as_deref().map(ProjectFile::read).transpose().map_err(DistinctFailure::Usage)?;
+        let mut from_file = contents.as_ref().map_or_default(|contents| contents.settings.clone());
 
         // The variable of LocalStack overrides the file as Keyrum's own does.
         if from_file.deployment.emulation.enforce_iam == Some(false) && localstack_enforces_iam() {
@@ -57,7 +55,23 @@ impl Project {
         }
         overridden.retain(|key| replaced.contains(key));
 
-        Ok(Self { file, settings: overrides.or(from_file), overridden })
+        Ok(Self { file, settings: overrides.or(from_file), contents, overridden })
+    }
+
+    /// Reads only the table `[failover]`, for the check of a running cluster. A file without it does not apply.
+    pub(crate) fn read_failover(choice: ProjectChoice) -> Result<Self, Failure> {
+        let file = locate(choice)?;
+        let contents = file.as_deref().map(ProjectFile::read_failover).transpose().map_err(DistinctFailure::Usage)?;
+        let project = Self { file, contents, ..Self::default() };
+        if project.failover().is_none() {
+            return Ok(Self::default());
+        }
+        project.announce();
+        Ok(project)
+    }
+
+    fn failover(&self) -> Option<&FailoverSettings> {
+        self.contents.as_ref()?.failover.as_ref()
     }
 
     /// Fails if a setting lacks another one on which it depends.
@@ -96,6 +110,20 @@ impl Project {
         }
         result
     }
+}
+
+/// Returns the absolute path of the chosen project file.
+fn locate(choice: ProjectChoice) -> Result<Option<PathBuf>, Failure> {
+    Ok(match choice.project {
+        Some(file) => Some(std::path::absolute(file)?),
+        None if choice.no_project => None,
+        None => discover()?,
+    })
+}
+
+/// Returns the choice of the flags, or else of the variables.
+pub(crate) fn effective_choice(flags: ProjectChoice) -> Result<ProjectChoice, DistinctFailure> {
+    Ok(with_variables(flags, ProjectSettings::default())?.choice)
 }
 
 /// Returns the nearest project file. Another user could have put one in a shared parent such as `/tmp`, and thereby
@@ -274,9 +302,13 @@ pub(crate) fn show(args: ShowProject) -> Result<ExitCode, Failure> {
     let project = Project::read(with_variables(args.choice, args.settings)?)?;
     project.check()?;
 
-    let entries = project.settings.entries();
+    let mut entries = project.settings.entries();
     let mut text = format!("# {}\n", project.describe().as_deref().unwrap_or("no project file"));
     text.extend(entries.iter().map(|(key, value)| format!("{key} = {value}\n")));
+    if let Some(failover) = project.failover() {
+        text += &format!("\n{}", failover.to_toml());
+        entries.push(("failover".to_owned(), failover.entries().into()));
+    }
     let path = project.file.as_deref().map(Path::to_string_lossy);
     let result = json!({ "project": path, "overridden": project.overridden, "settings": Map::from_iter(entries) });
     output::report(&text, &result)?;

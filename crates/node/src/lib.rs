@@ -5,6 +5,7 @@
 pub mod assembly;
 pub mod data;
 pub mod deployment;
+pub mod digests;
 pub mod fault_rules;
 pub mod key_stores;
 pub mod parse_errors;

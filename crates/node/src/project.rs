@@ -3,6 +3,8 @@
 //! Commands find the file without being told, so it is only data: none of its keys runs code, opens a port or chooses a
 //! place to write. Keep that true of every setting that is added to [`Deployment`].
 
+mod failover;
+
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -14,13 +16,26 @@ use serde_json::{Value, json};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+pub use self::failover::{FailoverSettings, parse_standby};
 use crate::deployment::{DEPLOYMENT, Deployment, EMULATION, Emulation, flag, require_file};
+use crate::digests::{self, Digests};
 use crate::parse_errors::{locate, redact_string_value, simplify_message, split_table};
 use crate::switch::Switch;
 use crate::topology::line_of;
 
 /// The byte offset and the description of a mistake in the file.
 type Problem = (usize, String);
+
+/// The contents of a project file.
+#[derive(Debug, Clone, Default)]
+pub struct ProjectFile {
+    /// The settings of the deployment.
+    pub settings: ProjectSettings,
+    /// The table `[failover]`, if the file has one.
+    pub failover: Option<FailoverSettings>,
+    /// The file's own digest.
+    pub digests: Digests,
+}
 
 /// The settings of a project file, or the flags or variables that override them.
 #[derive(Debug, Clone, Default, PartialEq, Args)]
@@ -62,9 +77,21 @@ impl From<Deployment> for ProjectSettings {
     }
 }
 
-impl ProjectSettings {
+impl ProjectFile {
     /// Reads and checks a project file. The paths in the result begin with the file's directory.
     pub fn read(file: &Path) -> Result<Self, String> {
+        Self::read_with(file, |table| ProjectSettings::parse(table, file.parent().unwrap_or(file)))
+    }
+
+    /// Reads only the table `[failover]`. A running cluster no longer needs the seed files, which may be gone.
+    pub fn read_failover(file: &Path) -> Result<Self, String> {
+        Self::read_with(file, |_| Ok(ProjectSettings::default()))
+    }
+
+    fn read_with(
+        file: &Path,
+        parse_settings: impl Fn(&DeTable<'_>) -> Result<ProjectSettings, Problem>,
+    ) -> Result<Self, String> {
         let name = file.display();
         let bytes = input_file::read(file, SMALL_FILE_BYTES_MAX).map_err(|cause| {
             format!("cannot read the project file {name}: {cause}; name another with --project, or pass --no-project")
@@ -72,23 +99,30 @@ impl ProjectSettings {
         let text = text::decode(&bytes)
             .and_then(text::normalize_line_ends)
             .map_err(|error| format!("{name}, line {}: {}", error.line, error.problem))?;
+        let mut digests = Digests::new();
+        digests::record(&mut digests, file, &bytes);
 
-        Self::parse(&text, file.parent().unwrap_or(file)).map_err(|(offset, problem)| {
+        let parse = || -> Result<_, Problem> {
+            let mut table = DeTable::parse(&text).map_err(|error| locate(&error))?.into_inner();
+            reject_unknown_keys(&table, &top_level_keys(), "a project file")?;
+            let failover = table.remove(failover::TABLE).map(FailoverSettings::parse).transpose()?;
+            Ok(Self { settings: parse_settings(&table)?, failover, digests })
+        };
+        parse().map_err(|(offset, problem)| {
             let line = line_of(&text, offset);
             format!("{name}, line {line}: {}", simplify_message(&redact_string_value(&problem), &text, line))
         })
     }
+}
 
-    fn parse(text: &str, directory: &Path) -> Result<Self, Problem> {
-        let original = DeTable::parse(text).map_err(|error| locate(&error))?.into_inner();
-        reject_unknown_keys(&original)?;
-
-        for table in single_items(&original) {
+impl ProjectSettings {
+    fn parse(original: &DeTable<'_>, directory: &Path) -> Result<Self, Problem> {
+        for table in single_items(original) {
             Self::from_table(table, directory)?;
         }
         let Self { mut deployment, switches } = Self::from_table(original.clone(), directory)?;
 
-        let at = |key, index, problem| (offset_of(&original, key, index), problem);
+        let at = |key, index, problem| (offset_of(original, key, index), problem);
         for (index, source) in deployment.seed_files.iter_mut().enumerate() {
             source.resolve_from(directory);
             require_file("seed_files", &source.path).map_err(|problem| at("seed_files", index, problem))?;
@@ -156,12 +190,17 @@ fn single_items<'i>(table: &DeTable<'i>) -> Vec<DeTable<'i>> {
     tables
 }
 
-fn reject_unknown_keys(table: &DeTable<'_>) -> Result<(), Problem> {
-    let emulation = Emulation::keys();
-    let mut known = Vec::from(Deployment::KEYS);
-    known.extend(emulation.iter().map(String::as_str));
-    known.extend(ProjectSwitches::KEYS);
+fn top_level_keys() -> Vec<String> {
+    let mut keys = Vec::from(Deployment::KEYS.map(str::to_owned));
+    keys.extend(Emulation::keys());
+    keys.extend(ProjectSwitches::KEYS.map(str::to_owned));
+    keys.push(failover::TABLE.to_owned());
+    keys
+}
 
+/// Fails at the first key of a table that is not `known`. `subject` names the table in the message.
+fn reject_unknown_keys(table: &DeTable<'_>, known: &[impl AsRef<str>], subject: &str) -> Result<(), Problem> {
+    let known = Vec::from_iter(known.iter().map(AsRef::as_ref));
     let unknown = table.keys().filter(|key| !known.contains(&&**key.get_ref()));
     let Some(key) = unknown.min_by_key(|key| key.span().start) else {
         return Ok(());
@@ -170,7 +209,7 @@ fn reject_unknown_keys(table: &DeTable<'_>) -> Result<(), Problem> {
         [] => format!("its keys are {}, and other settings are flags of the command", known.join(", ")),
         similar => format!("did you mean `{}`?", similar.join("` or `")),
     };
-    Err((key.span().start, format!("a project file has no key `{}`; {advice}", key.get_ref())))
+    Err((key.span().start, format!("{subject} has no key `{}`; {advice}", key.get_ref())))
 }
 
 /// Returns the position of a key's value, or of one item if the value is a list.
@@ -191,7 +230,7 @@ mod tests {
         for (name, text) in [("keyrum.toml", text), ("a.yaml", ""), ("env=test.yaml", "")] {
             std::fs::write(directory.path().join(name), text).unwrap();
         }
-        let settings = ProjectSettings::read(&directory.path().join("keyrum.toml"));
+        let settings = ProjectFile::read(&directory.path().join("keyrum.toml")).map(|file| file.settings);
         (directory, settings)
     }
 
@@ -226,6 +265,16 @@ mod tests {
             ("require_waits = 'no'", "line 2: invalid type: text, expected a boolean"),
             ("request_quota_factor = 2", "line 2: `request_quota_factor` requires"),
             ("seed_parameters = ['A=b']", "line 2: `seed_parameters` needs"),
+            ("[failovr]", "line 2: a project file has no key `failovr`; did you mean `failover`?"),
+            ("failover = true", "line 2: `failover` must be a table"),
+            ("[failover]\naccept_key = {}", "line 3: [failover] has no key `accept_key`; did you mean `accept_keys`"),
+            ("[failover]\nregions = ['us-east-1']", "line 3: `regions` is not part of [failover]; move it above"),
+            ("[failover]\nlose = 'US EAST'", "line 3: \"US EAST\" is not a Region"),
+            ("[failover]\nstandby = ['a=b',\n'c']", "line 4: expected two roles"),
+            ("[failover]\nstandby = ['a=b',\n'a=c']", "line 4: `standby` names a twice"),
+            ("[failover]\naccept_keys = ['alias/a']", "line 3: `accept_keys` needs a reason for each name"),
+            ("[failover.accept_gaps]\na = 'Why'\nb = ' '", "line 4: `accept_gaps` needs a reason for each name"),
+            ("[failover.accept_gaps]\naws_s3_bucket.a = 'Why'", "line 3: a name with a period needs quotes"),
         ] {
             let error = read(&format!("# A comment\n{text}")).1.unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -104,9 +104,24 @@ pub struct RunFile {
     /// The failover check's gaps for the edits of the cluster's files that its start has not applied.
     #[serde(default)]
     pub gaps: Vec<Gap>,
+    /// The project file with which the cluster was started.
+    pub project: Option<PathBuf>,
     /// Each Region's nodes, in the topology's order.
     #[serde(deserialize_with = "from_map")]
     pub regions: Vec<(Region, RegionAddresses)>,
+}
+
+/// The fields of a [`RunFile`] that the supervisor chooses.
+#[derive(Default, Serialize)]
+pub(crate) struct RunSettings<'a> {
+    pub(crate) control: Option<&'a Path>,
+    pub(crate) first_use: bool,
+    pub(crate) disposable: bool,
+    pub(crate) client_context: &'a [ClientCondition],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) gaps: Vec<Gap>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) project: Option<String>,
 }
 
 /// Serializes the Regions as a JSON object, preserving their order.
@@ -204,27 +219,15 @@ impl ClusterAddresses {
         })
     }
 
-    /// Writes `run.json` atomically. `control` is the path of the control socket.
-    pub fn write_run_file(
-        &self,
-        file: &Path,
-        control: Option<&Path>,
-        first_use: bool,
-        disposable: bool,
-        client_context: &[ClientCondition],
-        gaps: &[Gap],
-    ) -> io::Result<()> {
+    /// Writes `run.json` atomically.
+    pub(crate) fn write_run_file(&self, file: &Path, settings: &RunSettings<'_>) -> io::Result<()> {
         #[derive(Serialize)]
         struct Run<'a> {
             pid: u32,
             run_id: &'a str,
-            control: Option<&'a Path>,
             started_in: Option<String>,
-            first_use: bool,
-            disposable: bool,
-            client_context: &'a [ClientCondition],
-            #[serde(skip_serializing_if = "<[Gap]>::is_empty")]
-            gaps: &'a [Gap],
+            #[serde(flatten)]
+            settings: &'a RunSettings<'a>,
             #[serde(flatten)]
             addresses: &'a ClusterAddresses,
         }
@@ -233,12 +236,8 @@ impl ClusterAddresses {
         let run = Run {
             pid: std::process::id(),
             run_id: &RUN_ID,
-            control,
-            first_use,
-            disposable,
-            client_context,
-            gaps,
             started_in: working_dir.map(|working_dir| working_dir.to_string_lossy().into_owned()),
+            settings,
             addresses: self,
         };
 
@@ -416,7 +415,7 @@ mod tests {
             )
         );
         let run = data_dir.path().join("run.json");
-        addresses.write_run_file(&run, None, false, false, &[], &[]).unwrap();
+        addresses.write_run_file(&run, &RunSettings::default()).unwrap();
         let found = RunFile::find(data_dir.path()).unwrap();
         assert_eq!((found.pid, found.regions.len()), (std::process::id(), 2));
     }

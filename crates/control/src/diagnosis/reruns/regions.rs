@@ -97,7 +97,7 @@ impl Explainer<'_> {
         let states = join_all(regions.iter().map(async |region| read_state(&self.cluster, region).await.ok())).await;
         let world = World::real();
         let cluster = Cluster {
-            states: states.into_iter().collect::<Option<_>>()?,
+            states: states.into_iter().map(|read| read.map(|(state, _)| state)).collect::<Option<_>>()?,
             regions,
             unreachable: Vec::new(),
             calls: RecordedCalls::default(),
