@@ -4,12 +4,14 @@
 //! Only one Region, the *home Region*, accepts changes to identities. Every change goes through the admin API of one of
 //! its nodes, and the home Region replicates the change to the other Regions.
 
+use std::cell::RefCell;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use keyrum_control::admin_client::{AdminClient, AdminError};
 use keyrum_control::discovery::RunningCluster;
 use keyrum_control::region_client::{RegionClient, RegionError};
+use keyrum_node::digests::{self, Digests};
 use keyrum_node::parse_errors;
 use keyrum_node::topology::line_of;
 use keyrum_runtime::input_file::{self, SMALL_FILE_BYTES_MAX};
@@ -63,6 +65,8 @@ pub struct IdentitiesFile {
     has_organization: bool,
     /// Whether the file has only comments and whitespace, as after a failed command that was to write it.
     is_blank: bool,
+    /// The digests of the file, and of the policy files that it names.
+    pub digests: Digests,
 }
 
 /// Why identities could not be read, listed or applied.
@@ -143,7 +147,10 @@ impl IdentitiesFile {
         let invalid =
             |error: IdentityFileError| malformed(LineIndex::build(&text).line_of_error(&error), error.to_string());
         let plan = contents.plan().map_err(invalid)?;
-        contents.read_policy_files(|name| read_policy(&file.with_file_name(name))).map_err(invalid)?;
+        let digests = RefCell::new(Digests::new());
+        digests::record(&mut digests.borrow_mut(), file, &bytes);
+        let read = |name: &str| read_policy(&file.with_file_name(name), &mut digests.borrow_mut());
+        contents.read_policy_files(read).map_err(invalid)?;
         // The partition does not affect validity.
         let organization = contents.organization(&plan, "aws").map_err(invalid)?;
         check_identities(&plan, organization.as_ref()).map_err(|rejection| {
@@ -168,7 +175,8 @@ impl IdentitiesFile {
         let has_organization = organization.is_some();
         let users_and_roles = plan.iter().map(|account| account.users.len() + account.roles.len());
         let count = plan.len() + users_and_roles.sum::<usize>() + usize::from(has_organization);
-        Ok(Self { file: file.to_owned(), count, has_organization, is_blank: text::is_blank(&text), contents })
+        let is_blank = text::is_blank(&text);
+        Ok(Self { file: file.to_owned(), count, has_organization, is_blank, contents, digests: digests.into_inner() })
     }
 
     /// Returns whether the file describes an organization.
@@ -300,8 +308,9 @@ pub struct Declared {
 }
 
 /// Returns the text of a policy's file. The error is the path and the cause.
-fn read_policy(file: &Path) -> Result<String, String> {
-    let text = input_file::read(file, SMALL_FILE_BYTES_MAX).and_then(|bytes| Ok(text::decode(&bytes)?));
+fn read_policy(file: &Path, digests: &mut Digests) -> Result<String, String> {
+    let bytes = input_file::read(file, SMALL_FILE_BYTES_MAX).inspect(|bytes| digests::record(digests, file, bytes));
+    let text = bytes.and_then(|bytes| Ok(text::decode(&bytes)?));
     text.map_err(|cause| format!("{} ({cause})", file.display()))
 }
 

@@ -13,6 +13,7 @@ use keyrum_control::failover::{DetachedPolicy, Gap, GapKind};
 use keyrum_control::provision::Provision;
 use keyrum_control::region_client::RegionClient;
 use keyrum_node::deployment::{DEPLOYMENT, Deployment};
+use keyrum_node::digests::Digests;
 use keyrum_node::switch::Switch;
 use keyrum_operator::identities::IdentitiesFile;
 use keyrum_runtime::{BoxFuture, lock};
@@ -169,6 +170,12 @@ impl InitialContents {
     /// Returns the contents of the seed files, if there are any.
     pub fn seeds(&self) -> Option<&SeedFile> {
         self.seeds.as_ref()
+    }
+
+    /// Returns the digests of all files that were read, including those that other files name.
+    pub fn digests(&self) -> Digests {
+        let of_seeds = self.seeds.iter().flat_map(|seeds| seeds.description.catalog.digests.clone());
+        of_seeds.chain(self.identities.iter().flat_map(|file| file.digests.clone())).collect()
     }
 
     /// Returns the Regions that the seeds need. A Region may be repeated.

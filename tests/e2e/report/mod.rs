@@ -3,6 +3,7 @@
 //! `KEYRUM_SCREENSHOTS=DIRECTORY` saves screenshots of the report.
 
 mod comparison;
+mod failover;
 mod player;
 mod sample;
 

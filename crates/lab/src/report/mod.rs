@@ -1,4 +1,5 @@
-//! Generates the HTML reports of runs, sweeps and comparisons. `keyrum-explorer` builds its report from the same parts.
+//! Generates the HTML reports of runs, sweeps, comparisons and failover checks. `keyrum-explorer` builds its report from
+//! the same parts.
 //!
 //! Each report is a single file that loads no external resources, because reports are emailed, archived with failed
 //! runs and opened years later. Trade-off: a report cannot use custom fonts, and a run with a million requests would
@@ -16,6 +17,8 @@
 //! layout, rendered pixels, and keyboard and mouse input.
 
 pub mod comparison;
+pub mod failover;
+pub mod junit;
 pub mod plot;
 mod sections;
 mod space_time;
@@ -44,7 +47,8 @@ use crate::summary::Summary;
 const PAGE: &str = include_str!("page.html");
 /// The style sheet of all reports. It uses the web console's colours.
 static STYLE: LazyLock<String> = LazyLock::new(|| {
-    [COLOURS, include_str!("page.css"), include_str!("player.css"), include_str!("space_time.css")].concat()
+    let diagrams = [include_str!("player.css"), include_str!("space_time.css"), include_str!("failover/page.css")];
+    [COLOURS, include_str!("page.css"), &diagrams.concat()].concat()
 });
 const SCRIPT: &str = concat!(include_str!("player.js"), include_str!("page.js"));
 

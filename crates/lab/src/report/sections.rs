@@ -24,7 +24,7 @@ const LISTED_MAX: usize = 100;
 const IMPACTS_MAX: usize = 300;
 
 /// Returns the SVG icon of a verdict. The icons differ in shape as well as in colour.
-fn verdict_icon(holds: CheckVerdict, is_expected: bool) -> &'static str {
+pub(super) fn verdict_icon(holds: CheckVerdict, is_expected: bool) -> &'static str {
     match holds {
         CheckVerdict::False if is_expected => {
             "<svg class=\"sign false expected\" viewBox=\"0 0 20 20\" aria-hidden=\"true\"><path class=\"ground\" d=\"M6.2 1h7.6L19 6.2v7.6L13.8 19H6.2L1 13.8V6.2z\"/><path d=\"M6.6 6.6l6.8 6.8M13.4 6.6l-6.8 6.8\"/></svg>"

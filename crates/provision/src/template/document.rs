@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
+use keyrum_node::digests::{self, Digests};
 use keyrum_node::parse_errors;
 use keyrum_types::text;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, ScanError};
@@ -89,7 +90,7 @@ pub(crate) fn is_template(text: &str) -> bool {
 }
 
 /// Returns the text of a file. `named_at` is the line that refers to the file, for the error if it is unreadable.
-pub(super) fn read(file: &Path, named_at: &Position) -> Result<String> {
+pub(super) fn read(file: &Path, named_at: &Position, digests: &mut Digests) -> Result<String> {
     let mut bytes = Vec::new();
     // Read one byte too many, to detect a file that is too large.
     let limit = FILE_BYTES_MAX as u64 + 1;
@@ -97,6 +98,7 @@ pub(super) fn read(file: &Path, named_at: &Position) -> Result<String> {
         .and_then(|opened| opened.take(limit).read_to_end(&mut bytes))
         .map_err(|cause| named_at.problem(format!("cannot read {} ({cause})", file.display())))?;
     check_size(file, bytes.len())?;
+    digests::record(digests, file, &bytes);
 
     let text = text::decode(&bytes)
         .and_then(text::normalize_line_ends)
