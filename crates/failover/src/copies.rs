@@ -36,6 +36,7 @@ pub(crate) mod services;
 mod subjects;
 pub(crate) mod unjudged;
 pub(crate) mod uses;
+pub(crate) mod warnings;
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use keyrum_state::KeyRef;
 use keyrum_types::{AliasName, Arn, Region, resource_of};
 
+use crate::copies::warnings::under_default_key;
 use crate::findings::{Diagnosis, Fix, without_key};
 use crate::footnotes::{Flag, Footnotes};
 use crate::kind::Kind;
@@ -123,29 +124,18 @@ fn find_key<'k>(lost: &Site<'_>, keys: &'k [KeyResult], name: &str) -> Option<&'
 /// Describes a copy in the Region `to` whose key is probably not the intended one.
 fn wrong_key(copy: &DataCopy, to: &Region) -> Option<Diagnosis> {
     let is_default = |key: &str| key.ends_with(DEFAULT_SECRET_KEY);
-    let (kind, predicate, reason) = if let Some(region) = region_in(&copy.target_key).filter(|region| region != to) {
-        (
-            Kind::CopyKeyInOtherRegion,
-            format!("names a key in {region}"),
-            "A service can use only the keys of its own Region.",
-        )
-    } else if is_default(&copy.target_key) && copy.key.as_deref().is_some_and(|key| !is_default(key)) {
-        (
-            Kind::CopyUnderDefaultKey,
-            "is under aws/secretsmanager".to_owned(),
-            "Your key's policy does not apply there, and no other account can read it.",
-        )
-    } else {
-        return None;
+    let Some(region) = region_in(&copy.target_key).filter(|region| region != to) else {
+        let is_weaker = is_default(&copy.target_key) && copy.key.as_deref().is_some_and(|key| !is_default(key));
+        return is_weaker.then(|| under_default_key(&copy.resource, to));
     };
 
     Some(Diagnosis {
         cause: Cause::NoReplica,
-        kind,
+        kind: Kind::CopyKeyInOtherRegion,
         region: Some(to.clone()),
         place: None,
-        problem: Some(format!("the copy of {} in {to} {predicate}", copy.resource)),
-        reason: reason.to_owned(),
+        problem: Some(format!("the copy of {} in {to} names a key in {region}", copy.resource)),
+        reason: "A service can use only the keys of its own Region.".to_owned(),
         fix: Fix::Text(format!("Give the copy the ARN of your key in {to}.")),
     })
 }

@@ -135,7 +135,7 @@ impl Scene<'_> {
 
 /// Returns the fix for an end that lacks a key of its Region.
 pub(super) fn give_own_key(region: &Region) -> String {
-    format!("Give it the ARN of your key in {region}.")
+    format!("Give the copy the ARN of your key in {region}.")
 }
 
 impl End {

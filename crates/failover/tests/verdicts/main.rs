@@ -5,6 +5,7 @@
 //!
 //! `KEYRUM_UPDATE_GOLDEN=1` rewrites the output. Read the diff, and keep it only if you can explain every line.
 
+mod consumers;
 mod line;
 mod output;
 mod script;
