@@ -284,6 +284,12 @@ impl Consumer {
                 Some(owner) => owner.absorb(consumer),
                 None => merged.push(consumer.clone()),
             }
+            // A policy may name its secret without the ARN's suffix.
+            if let (Row::Secret, false, Some(arn)) = (consumer.row, consumer.is_part, &consumer.arn)
+                && let Some((start, _)) = arn.rsplit_once('-')
+            {
+                indexes.entry((Row::Secret, start.to_owned())).or_insert(index);
+            }
         };
         for consumer in owners.into_iter().chain(parts) {
             add(&mut merged, consumer);
@@ -352,7 +358,8 @@ impl Consumer {
 }
 
 impl Peer {
-    fn is_same_end(&self, other: &Self) -> bool {
+    /// Returns whether two links of one consumer lead to the same end.
+    pub fn is_same_end(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Replica(own), Self::Replica(other)) => own.region == other.region,
             _ => self == other,

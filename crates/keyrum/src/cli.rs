@@ -43,7 +43,7 @@ pub(crate) use cluster::{
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
 pub(crate) use explore::LabExplore;
-pub(crate) use failover::{Failover, FailoverCheck};
+pub(crate) use failover::{Failover, FailoverCheck, FailoverReduce};
 pub(crate) use fault::Fault;
 pub(crate) use key_files::{KeyFiles, LockArgs, UnlockArgs};
 pub(crate) use lab::{Lab, LabCompare, LabOutputs, LabReport, LabSim, LabSweep};

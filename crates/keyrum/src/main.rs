@@ -51,7 +51,12 @@ fn main() -> ExitCode {
         output::use_json();
     }
 
-    let outcome = cli.files.check().map_err(Failure::from).and_then(|()| run_command(cli.command)).and_then(|code| {
+    // Status 1 of the failover check means that a use breaks.
+    let checked = cli.files.check().map_err(|problem| match cli.command {
+        CliCommand::Failover(_) => exit_status::DistinctFailure::Usage(problem).into(),
+        _ => Failure::from(problem),
+    });
+    let outcome = checked.and_then(|()| run_command(cli.command)).and_then(|code| {
         output::report_messages(json!({}))?;
         Ok(code)
     });
@@ -236,6 +241,7 @@ async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure
         CliCommand::DomainKey(cli::DomainKey::Versions(command)) => commands::maintenance::key_versions(command).await,
         CliCommand::DomainKey(cli::DomainKey::Files(command)) => commands::maintenance::key_files(command).await,
         CliCommand::Failover(cli::Failover::Check(args)) => commands::failover::run(*args, tasks).await,
+        CliCommand::Failover(cli::Failover::Reduce(args)) => commands::reduce::run(&args),
         CliCommand::Fault(command) => commands::fault::run(command).await,
         CliCommand::Test(command) => commands::test_control::run(command).await,
         CliCommand::XksProxy(args) => commands::xks::run(args).await,

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use keyrum_control::failover::Note;
+use keyrum_node::digests::Digests;
 use keyrum_state::StackResource;
 use keyrum_types::{AccountId, Region};
 use serde_json::{Map, Value, json};
@@ -45,6 +46,8 @@ pub struct Catalog {
     pub warnings: Vec<(Position, String)>,
     /// The users and roles of the stacks' accounts that a policy names, but no template defines, by ARN.
     pub unknown_principals: BTreeMap<String, Position>,
+    /// The digest of each file that was read.
+    pub(crate) digests: Digests,
     /// The stack record's entries that say which roles can be assumed. They are set once all files have been read.
     pub(crate) role_entries: Vec<keyrum_state::StackResource>,
 }
@@ -58,6 +61,7 @@ impl Catalog {
         self.notes.append(&mut other.notes);
         self.unknown.append(other.unknown);
         self.warnings.append(&mut other.warnings);
+        self.digests.append(&mut other.digests);
         self.unknown_principals.append(&mut other.unknown_principals);
     }
 

@@ -43,7 +43,8 @@ mod terraform;
 mod undefined_keys;
 
 /// The top-level members that only one format has.
-const MARKERS: [(&str, Format); 9] = [
+const MARKERS: [(&str, Format); 10] = [
+    ("keyrum_reduced", Format::Reduced),
     ("terraform_version", Format::Terraform),
     ("format_version", Format::Terraform),
     ("lineage", Format::Terraform),
@@ -59,6 +60,8 @@ const MARKERS: [(&str, Format); 9] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
     Terraform,
+    /// What [`reduce`] has left of a state or plan.
+    Reduced,
     Export,
     /// The output of `aws iam get-account-authorization-details`.
     IamDetails,
@@ -113,25 +116,43 @@ enum Contents {
     Export(Box<Export>),
 }
 
-impl<'a> Document<'a> {
-    /// Parses a file that [`recognize`] has found to have `format`.
-    pub(crate) fn parse(source: &'a SeedSource, text: &str, format: Format) -> Result<Self, SeedFileError> {
-        let contents = match format {
-            Format::Terraform => State::parse(text).map(|state| Contents::Terraform(Box::new(state))),
-            Format::Export => Export::parse(text).map(|export| Contents::Export(Box::new(export))),
-            Format::IamDetails => Export::parse_iam_details(text).map(|export| Contents::Export(Box::new(export))),
+impl Contents {
+    fn parse(text: &str, format: Format) -> Result<Self, String> {
+        match format {
+            Format::Terraform => State::parse(text).map(|state| Self::Terraform(Box::new(state))),
+            Format::Reduced => State::parse_reduced(text).map(|state| Self::Terraform(Box::new(state))),
+            Format::Export => Export::parse(text).map(|export| Self::Export(Box::new(export))),
+            Format::IamDetails => Export::parse_iam_details(text).map(|export| Self::Export(Box::new(export))),
             Format::TerraformLog => {
-                Err("the file is the log of `terraform plan -json`; save the plan with `-out=PLAN`, \
-                                         and load the output of `terraform show -json PLAN`"
+                Err("the file is the log of `terraform plan -json`; save the plan with `-out=PLAN`, and load the \
+                     output of `terraform show -json PLAN`"
                     .to_owned())
             }
             Format::WrappedTerraform => {
-                Err("the file has other text before Terraform's JSON, such as the lines that a \
-                                             wrapper script prints; keep only the JSON"
+                Err("the file has other text before Terraform's JSON, such as the lines that a wrapper script prints; \
+                     keep only the JSON"
                     .to_owned())
             }
-        };
-        let contents = contents.map_err(|problem| SeedFileError::invalid(&Position::of_file(&source.path), problem))?;
+        }
+    }
+}
+
+/// Returns a file with only what Keyrum reads of a state or plan.
+pub(crate) fn reduce(text: &str) -> Result<String, String> {
+    match recognize(text).map(|format| Contents::parse(text, format)).transpose()? {
+        Some(Contents::Terraform(state)) => state.reduce(text),
+        _ => {
+            Err("it is not a state or plan of Terraform; pass a state, or the output of `terraform show -json`"
+                .to_owned())
+        }
+    }
+}
+
+impl<'a> Document<'a> {
+    /// Parses a file that [`recognize`] has found to have `format`.
+    pub(crate) fn parse(source: &'a SeedSource, text: &str, format: Format) -> Result<Self, SeedFileError> {
+        let contents = Contents::parse(text, format)
+            .map_err(|problem| SeedFileError::invalid(&Position::of_file(&source.path), problem))?;
         Ok(Self { source, contents })
     }
 

@@ -24,6 +24,14 @@ pub enum SeedFileError {
         /// A description of the error, which never contains a secret.
         problem: String,
     },
+    /// The file is valid, but a parameter needs another value.
+    #[error("the seed file {at}: {problem}. Nothing was started")]
+    NeedsParameter {
+        /// The place that needs the value.
+        at: Position,
+        /// The cause, and the flag that supplies the value.
+        problem: String,
+    },
     /// The file conflicts with an existing key, or the Region would reject one of its keys.
     #[error(
         "the seed file {at}: {problem}; nothing was changed. Correct the file, or use another data directory (--data or \
@@ -68,7 +76,7 @@ impl SeedFileError {
             Self::Unreadable { file, cause } => {
                 format!("ignoring the seed file {}, which cannot be read ({cause})", file.display())
             }
-            Self::Invalid { at, problem } | Self::Conflict { at, problem } => {
+            Self::Invalid { at, problem } | Self::NeedsParameter { at, problem } | Self::Conflict { at, problem } => {
                 format!("ignoring the seed file {at}: {problem}")
             }
             Self::Stacks { .. } => self.to_string(),

@@ -13,6 +13,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod catalog;
+mod consumers;
 pub mod contents;
 mod defaults;
 mod deployed;
@@ -39,4 +40,4 @@ pub use defaults::{OrganizationUse, SeedDefaults};
 pub use error::SeedFileError;
 pub use position::Position;
 pub use seed_file::SeedFile;
-pub use sources::is_local_kms;
+pub use sources::{is_local_kms, reduce};

@@ -42,6 +42,12 @@ impl MentionedRoles {
         }
     }
 
+    /// Returns a text for each role, in which [`scan`](Self::scan) finds it again.
+    pub(crate) fn arns(&self) -> Vec<String> {
+        let named = self.0.iter().filter(|(_, name)| !name.is_empty());
+        named.map(|(account, name)| format!("{}:role/{name}", account.map_or_default(|it| it.to_string()))).collect()
+    }
+
     /// Returns whether a text may have named the role with this ARN.
     pub(crate) fn contains(&self, arn: &str) -> bool {
         let name = arn.rsplit('/').next().unwrap_or_default();

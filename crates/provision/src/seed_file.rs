@@ -59,13 +59,11 @@ impl SeedFile {
         Some(&self.description.catalog).filter(|catalog| !catalog.stacks.is_empty())
     }
 
-    /// Returns the account that has all keys, or without keys all identities, if the files are only states, plans and
-    /// exports. Nothing is in the default account then.
+    /// Returns the account that has all keys, or without keys all identities, and all templates' stacks. Nothing is in
+    /// any other account then.
     pub fn deployed_account(&self) -> Option<AccountId> {
         let Description { wanted_keys, identities, catalog, .. } = &self.description;
-        if catalog.stacks.iter().any(|stack| stack.format == StackFormat::Template)
-            || wanted_keys.iter().any(|wanted_key| wanted_key.source == KeySource::KeyList)
-        {
+        if wanted_keys.iter().any(|wanted_key| wanted_key.source == KeySource::KeyList) {
             return None;
         }
 
@@ -73,6 +71,8 @@ impl SeedFile {
         if accounts.is_empty() {
             accounts.extend(identities.iter().filter_map(|(_, identity)| identity.name().account()));
         }
+        let templates = catalog.stacks.iter().filter(|stack| stack.format == StackFormat::Template);
+        accounts.extend(templates.map(|stack| stack.account));
         accounts.pop_first().filter(|_| accounts.is_empty())
     }
 

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use keyrum_control::failover::{GapCause, GapKind};
 use keyrum_node::deployment::SeedSource;
+use keyrum_node::digests::{self, Digests};
 use keyrum_service::check_seeds;
 use keyrum_state::KEYS_PER_ACCOUNT_MAX;
 use keyrum_types::text::{self, TextDecodeError};
@@ -52,6 +53,10 @@ fn invalid_text(at: &Position, mut problem: String) -> SeedFileError {
     SeedFileError::invalid(at, problem)
 }
 
+fn template_error(Problem { at, text, suggests_flag, .. }: Problem) -> SeedFileError {
+    if suggests_flag { SeedFileError::NeedsParameter { at, problem: text } } else { invalid_text(&at, text) }
+}
+
 fn open(path: &Path) -> io::Result<File> {
     // Standard input cannot be opened again if it is a socket, as under Node.js, or a named pipe whose writer is done.
     let is_stdin = path == Path::new("/dev/stdin");
@@ -64,6 +69,11 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Returns the text of a file, which may be a pipe.
 fn read_text(path: &Path) -> Result<String, SeedFileError> {
+    read_and_record(path, None)
+}
+
+/// Like [`read_text`], and adds the file to `digests`.
+fn read_and_record(path: &Path, digests: Option<&mut Digests>) -> Result<String, SeedFileError> {
     let unreadable = |cause| SeedFileError::Unreadable { file: path.to_owned(), cause };
     let invalid = |problem: &str| SeedFileError::invalid(&Position::of_file(path), problem);
     let too_large =
@@ -77,6 +87,10 @@ fn read_text(path: &Path) -> Result<String, SeedFileError> {
     let mut bytes = Vec::with_capacity(size as usize);
     if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)? as u64 > FILE_BYTES_MAX {
         return Err(too_large());
+    }
+
+    if let Some(digests) = digests {
+        digests::record(digests, path, &bytes);
     }
 
     if bytes.starts_with(b"PK\x03\x04") {
@@ -96,6 +110,17 @@ fn read_text(path: &Path) -> Result<String, SeedFileError> {
         located(error)
     })?;
     text::normalize_line_ends(text).map_err(located)
+}
+
+/// Returns the text of a file that has only what Keyrum reads of a Terraform state or plan, or else why there is none.
+pub fn reduce(file: &Path) -> Result<String, String> {
+    let reduced = match read_text(file) {
+        Ok(text) => deployed::reduce(&text),
+        Err(SeedFileError::Unreadable { cause, .. }) => Err(format!("{cause}; check the path")),
+        Err(SeedFileError::Invalid { problem, .. }) => Err(problem),
+        Err(other) => Err(other.to_string()),
+    };
+    reduced.map_err(|problem| format!("cannot reduce {}: {problem}", file.display()))
 }
 
 /// Returns whether a file is a seed file in the format of local-kms.
@@ -129,7 +154,7 @@ pub(crate) fn read(
             continue;
         }
 
-        let text = read_text(&source.path)?;
+        let text = read_and_record(&source.path, Some(&mut description.catalog.digests))?;
         mentioned.scan(&text);
         total_bytes += text.len();
         if total_bytes > TOTAL_BYTES_MAX {
@@ -161,7 +186,7 @@ pub(crate) fn read(
     if !templates.is_empty() {
         let home = (defaults.account, defaults.region);
         let translated = template::translate(&templates, home, defaults.parameters, &mut stack_files);
-        description.append(translated.map_err(|Problem { at, text, .. }| invalid_text(&at, text))?);
+        description.append(translated.map_err(template_error)?);
     } else if !defaults.parameters.is_empty()
         && let Some(first) = sources.first()
     {

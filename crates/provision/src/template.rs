@@ -12,9 +12,9 @@
 //! | Name | `stack_names` | A stack name for each template file |
 //! | Parse | `document`, `repairs` | A tree of values with their lines, which `node` defines |
 //! | Collect | `stacks` | The stacks, including nested ones, each with its resources |
-//! | Evaluate | `resource`, `sam` | The properties of each loaded resource, without intrinsic functions |
+//! | Evaluate | `resource`, `sam`, `novelties` | The properties of each loaded resource, without intrinsic functions |
 //! | Translate | `keys`, `identities`, `policy` | The key seeds and identities, with their policies as JSON |
-//! | Check | `policy_checks`, `unread`, `dependencies`, `custom_resources`, `handlers` | Warnings about templates that would not deploy, and notes for the failover check |
+//! | Check | `policy_checks`, `unread`, `dependencies`, `custom_resources`, `handlers`, `consumers` | Warnings about templates that would not deploy, and notes for the failover check |
 //!
 //! Evaluation relies on `functions` and `interpolation` for intrinsic functions, and on `references`, `parameters` and
 //! `imports` for the names that they refer to. `derived` has the ARNs of skipped resources, and `overrides` the values
@@ -63,10 +63,12 @@ mod interpolation;
 mod keys;
 mod missing;
 mod node;
+mod novelties;
 mod overrides;
 mod parameters;
 mod policy;
 mod policy_checks;
+mod primary_keys;
 mod references;
 mod repairs;
 mod report;
@@ -103,6 +105,7 @@ const TYPES: [(&str, &[&str]); 12] = [
             "Description",
             "ManagedPolicyArns",
             "MaxSessionDuration",
+            "MaxSigninSessionDuration",
             "Path",
             "PermissionsBoundary",
             "Policies",
@@ -165,7 +168,11 @@ pub(crate) fn translate(
     let translation = loop {
         let problem = match translate_stacks(&stacks, &overrides, default_region, report.clone()) {
             Ok(translation) => break translation,
-            Err(problem) => missing::list_all(&Evaluator::new(&stacks, &overrides), problem),
+            Err(problem) => {
+                let is_about_missing = problem.missing.is_some();
+                let problem = missing::list_all(&Evaluator::new(&stacks, &overrides), problem);
+                primary_keys::add_advice(&Evaluator::new(&stacks, &overrides), problem, is_about_missing)
+            }
         };
 
         // Try again without the roles of state machines: first those of the problem's file, then all. Keyrum 1.4
@@ -266,6 +273,7 @@ fn load_stacks(
 
     // AWS reads a repaired form or a repeated name as Keyrum does. A misread character changes a name in both.
     report.catalog.warnings.append(&mut loader.reader.warnings);
+    report.catalog.digests.append(&mut loader.digests);
     for (stack, at) in &loader.incomplete {
         let reason = "CDK has written dummy values in place of its lookups; run `cdk synth` with credentials";
         report.skip_in(*stack, &loader.stacks[*stack].target.name, at, Skip::permissions(None, reason));
@@ -295,7 +303,7 @@ fn translate_stacks(
     dependencies::check(&Evaluator::new(stacks, overrides), &mut report)?;
     let unseen_code =
         custom_resources::note_gaps(&Evaluator::new(stacks, overrides), &Permissions(&state), &mut report);
-    consumers::note_data_copies(&Evaluator::new(stacks, overrides), &mut report);
+    consumers::note_consumers(&Evaluator::new(stacks, overrides), &mut report);
     list_stacks(&Evaluator::new(stacks, overrides), &mut report);
 
     let summary = report.render(stacks);
@@ -380,7 +388,8 @@ fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> 
             let kind = &resource.kind;
             match properties_of(kind) {
                 None if is_unknown_kms_or_iam_type(kind) => {
-                    return Err(resource.node.at.problem(format!("{kind} is not a resource type that Keyrum knows")));
+                    let loaded = TYPES.iter().filter_map(|(kind, _)| kind.rsplit("::").next());
+                    novelties::note_type(scope, resource, loaded.chain(SKIPPED_IAM_TYPES.iter().copied()), report)?;
                 }
                 // `unread` reports these.
                 None if Rule::of(kind).is_some() => {}
@@ -410,7 +419,7 @@ fn evaluate_resource<'a>(
         return sam::role(scope, resource, owner, report);
     }
     resource::check_attributes(resource, report)?;
-    properties_of(&resource.kind).map(|property_names| Evaluated::new(scope, resource, property_names)).transpose()
+    properties_of(&resource.kind).map(|names| Evaluated::new(scope, resource, names, report)).transpose()
 }
 
 /// As a dry run, creates the identities in an empty state, and returns that state. Fails if one is rejected.

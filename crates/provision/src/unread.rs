@@ -1,7 +1,10 @@
 //! Decides whether a resource that Keyrum does not load may have keys or change permissions, and so is a gap in the
 //! failover check. Templates and Terraform share one table, so that a deployment cannot pass in only one of its forms.
 
+use std::collections::BTreeSet;
+
 use keyrum_authz::{ControlKind, Element, Policy, RawPolicy, RawStatement};
+use keyrum_control::failover::restricts_examined_operations;
 use keyrum_types::service_of;
 
 use crate::deployed::repair::policy_concerns_kms;
@@ -99,6 +102,18 @@ const KEY_TYPES: [&str; 7] = [
 /// The starts of the CloudFormation types that may change permissions.
 const PERMISSION_TYPES: [&str; 5] =
     ["AWS::ControlTower::", "AWS::IAM::", "AWS::Serverless::", "AWS::Organizations::", "AWS::SSO::"];
+
+/// The actions of Terraform that run none of the user's code, and change neither keys nor permissions. Source: the AWS
+/// provider's documentation.
+const HARMLESS_ACTIONS: [&str; 7] = [
+    "aws_cloudfront_create_invalidation",
+    "aws_dynamodb_create_backup",
+    "aws_ec2_stop_instance",
+    "aws_elasticache_apply_service_update",
+    "aws_rds_cluster_instance_reboot",
+    "aws_ses_send_email",
+    "aws_transcribe_start_transcription_job",
+];
 
 /// What an unread resource may change.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -208,9 +223,28 @@ impl Rule {
     }
 }
 
+pub(crate) fn is_harmless_action(action_type: &str) -> bool {
+    HARMLESS_ACTIONS.contains(&action_type)
+}
+
+/// Returns the words of an embedded template or resource that decide its [`Effect`]. The rest can have secrets.
+pub(crate) fn decisive_words(text: &str) -> String {
+    let mut words = BTreeSet::from_iter(embedded_types(text).filter(|name| Rule::of(name).is_some()));
+    words.extend(KEY_TYPES.into_iter().chain(PERMISSION_TYPES).chain(["Policy"]).filter(|word| text.contains(word)));
+    if text.to_ascii_lowercase().contains("kms") {
+        words.insert("kms");
+    }
+    format!("({})", Vec::from_iter(words).join(" "))
+}
+
+/// Returns the words of a text that may be CloudFormation types.
+fn embedded_types(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_alphanumeric() && c != ':')
+}
+
 /// Returns whether embedded resources may change permissions, given the unparsed texts of their types and properties.
 fn embeds_permissions(types: &str, properties: &str) -> bool {
-    let mut rules = types.split(|c: char| !c.is_ascii_alphanumeric() && c != ':').filter_map(Rule::of);
+    let mut rules = embedded_types(types).filter_map(Rule::of);
     let names_kms = properties.to_ascii_lowercase().contains("kms");
     PERMISSION_TYPES.iter().any(|start| types.contains(start))
         || (names_kms && rules.any(|rule| rule == Rule::Share || properties.contains("Policy")))
@@ -226,7 +260,7 @@ fn may_restrict_key_use(kind: ControlKind, content: Option<PropertyValue>) -> bo
     let Some(PropertyValue::Known(text)) = content else {
         return true;
     };
-    Policy::parse(&text, kind.policy_kind()).ok().is_none_or(|policy| policy.restricts_key_use())
+    Policy::parse(&text, kind.policy_kind()).ok().is_none_or(|policy| restricts_examined_operations(&policy))
 }
 
 /// Returns whether a VPC endpoint's policy may deny a KMS request. The default policy allows everything to everyone.

@@ -12,6 +12,7 @@ pub(crate) mod lab;
 pub(crate) mod log;
 pub(crate) mod maintenance;
 pub(crate) mod policy;
+pub(crate) mod reduce;
 pub(crate) mod status;
 pub(crate) mod test_control;
 pub(crate) mod xks;

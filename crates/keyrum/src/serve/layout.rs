@@ -106,7 +106,7 @@ impl Layout {
         let seed_region = settings.seed_region.as_ref().unwrap_or(&region_names[0]);
         let contents = InitialContents::read(&deployment, seed_region, &policy, args.seed_options.clone())?;
         add_missing(&mut region_names, contents.regions().cloned());
-        // A caller with made-up credentials should find the keys of a state or an export.
+        // A caller with made-up credentials should find the keys of a state, an export or a CDK app.
         let account = settings.account.or_else(|| contents.seeds()?.deployed_account()).unwrap_or_else(default_account);
 
         // Without --nodes, an existing Region keeps the nodes that it was bootstrapped with.

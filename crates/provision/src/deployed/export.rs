@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_control::failover::GapKind;
+use keyrum_control::failover::{GapKind, Note};
 use keyrum_node::deployment::SeedSource;
 use keyrum_state::command::SeededGrant;
 use keyrum_state::{GrantConstraints, GrantTerms, KeyRef};
@@ -122,6 +122,10 @@ impl Export {
         let regions =
             self.regions.iter().map(|(region, _)| add_stack(name.to_owned(), region.clone(), region.to_string()));
         let regions = Vec::from_iter(regions);
+
+        if let Some(first) = regions.first() {
+            inventory.report.note(first, Note::WithoutConsumers { file: source.path.display().to_string() });
+        }
 
         let is_supplied = all.iter().any(|(_, other)| other.account == self.account && other.iam.is_complete());
         if self.iam.is_complete() || !is_supplied {

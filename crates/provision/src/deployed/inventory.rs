@@ -20,6 +20,7 @@ use serde_json::Value;
 use twox_hash::XxHash3_128;
 
 use super::report::{Definition, Report};
+pub(super) use crate::consumers::parse_key_id;
 use crate::catalog::ALIAS;
 use crate::description::WantedState;
 use crate::holders::{self, HolderKind, HolderName, Holders};
@@ -100,14 +101,6 @@ impl KeyPlace {
     /// Returns a gap about this key.
     pub(super) fn gap(&self, kind: GapKind, reason: impl Into<String>) -> Skip {
         Skip::gap(kind, reason).of_keys([self.key.id], Some(&self.region))
-    }
-}
-
-/// Parses a key ID. The emulator moto puts a UUID's hyphens into that of a multi-Region key.
-pub(super) fn parse_key_id(text: &str) -> Option<KeyId> {
-    match text.strip_prefix("mrk-") {
-        Some(digits) => format!("mrk-{}", digits.replace('-', "")).parse().ok(),
-        None => text.parse().ok(),
     }
 }
 

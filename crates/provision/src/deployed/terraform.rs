@@ -28,6 +28,7 @@ use crate::skip::{Harmless, Skip};
 use crate::target::Target;
 use crate::unread::{Effect, PropertyValue, Rule};
 
+mod attributes;
 mod configuration;
 mod consumers;
 mod context;
@@ -40,6 +41,7 @@ mod links;
 pub(super) mod organization;
 mod outlook;
 mod policy_document;
+mod reduced;
 mod removals;
 
 /// The resources that one step applies.
@@ -99,9 +101,10 @@ impl<'a> Reading<'a> {
             inventory.report.empty_file(&file);
         }
         self.note_commands(inventory);
+        self.note_unread_input(inventory);
         self.note_late_values(inventory);
         self.note_possible_gaps(inventory);
-        context.note_data_copies(inventory);
+        context.note_consumers(inventory);
 
         for instance in &context.state.instances {
             match instance.kind {
@@ -166,6 +169,29 @@ impl<'a> Reading<'a> {
         for address in &context.state.commands {
             let definition = Definition { stack: context.stack, address: address.clone() };
             inventory.report.skip(&definition, Skip::permissions(None, reason));
+        }
+    }
+
+    /// Adds a gap for each action and each resource of an unknown mode, and one if a reduced file lacks what Keyrum reads.
+    fn note_unread_input(&self, inventory: &mut Inventory) {
+        let Self(context) = self;
+        let at = |address: &String| Definition { stack: context.stack, address: address.clone() };
+        for action in context.state.actions.iter().map(at) {
+            let reason = "the plan invokes this action, which may change keys or permissions";
+            inventory.report.skip(&action, Skip::permissions(None, reason));
+        }
+
+        for resource in context.state.unknown_modes.iter().map(at) {
+            let reason = "Keyrum does not know the mode of this resource, which may have keys or change permissions";
+            for kind in [GapKind::Key, GapKind::Permissions] {
+                inventory.report.skip(&resource, Skip::gap(kind, reason));
+            }
+        }
+
+        if context.state.is_outdated {
+            let reason =
+                "an earlier version of Keyrum, which read less, has reduced it; run `keyrum failover reduce` again";
+            inventory.report.skip_with_warning(&context.whole_file(), Skip::permissions(None, reason), reason);
         }
     }
 

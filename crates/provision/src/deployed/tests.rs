@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::first_use::FirstUsePolicy;
 use crate::{SeedDefaults, SeedFile};
 
+mod reduced;
 mod skips;
 
 const ID: &str = "mrk-1234abcd12ab34cd56ef1234567890ab";
@@ -81,16 +82,25 @@ fn read_under(policy: &FirstUsePolicy, texts: &[String]) -> String {
     for note in description.catalog.notes.values().flatten() {
         text += &format!("{}\n", serde_json::to_string(note).unwrap());
     }
-    format!("{text}{:?}{:?}", description.identities, description.organization).replace(['\\', '"'], "")
+    format!("{text}{:?}{:?}", description.identities, description.organization)
+        .replace(&*dir.path().to_string_lossy(), "")
+        .replace(['\\', '"'], "")
 }
 
-/// Checks that the result has each of `expected`, and lacks each that starts with `!`.
+/// Checks that the result has each of `expected`, and lacks each that starts with `!`. Reducing the states and
+/// plans must change nothing but the number of skipped resources.
 #[track_caller]
 fn check(texts: &[String], expected: &[&str]) {
     let text = read(texts);
     for part in expected {
         let holds = part.strip_prefix('!').map_or(text.contains(part), |absent| !text.contains(absent));
         assert!(holds, "{part} does not hold for:\n{text}");
+    }
+
+    if text.starts_with("  stack") {
+        let reduced = Vec::from_iter(texts.iter().map(|text| super::reduce(text).unwrap_or_else(|_| text.clone())));
+        let lines = |text: &str| Vec::from_iter(text.lines().map(|it| it.split("; skipped ").next().map(str::to_owned)));
+        assert_eq!(lines(&read(&reduced)), lines(&text));
     }
 }
 

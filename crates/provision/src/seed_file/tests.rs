@@ -263,3 +263,17 @@ Resources:
     let identities = format!("{:?}", seeds.description.identities);
     assert_eq!(identities.matches("\"arn:aws:kms:us-east-1:000000000000:key/mrk-").count(), 4, "{identities}");
 }
+
+/// Catches callers that land in another account than a CDK app's only one, or that lose a stack in the default account.
+#[test]
+fn the_only_account_of_a_cdk_app_is_the_default() {
+    let stack = "{type: 'aws:cloudformation:stack', environment: 'aws://111122223333/us-east-1', \
+                 properties: {templateFile: app.yaml}}";
+    let manifest = format!("{{artifacts: {{App: {stack}}}}}");
+    let project =
+        Project::new(&[("out/manifest.json", &manifest), ("out/app.yaml", KEY), ("more.yaml", "Resources: {}")]);
+
+    let account = |files| project.read(files, &[]).unwrap().deployed_account().map(|account| account.to_string());
+    assert_eq!(account("out").as_deref(), Some("111122223333"));
+    assert_eq!(account("out more.yaml"), None);
+}

@@ -1,112 +1,135 @@
-//! Reads the keys under which a template's secrets and buckets are copied to another Region, for the failover check.
+//! Passes the skipped resources of CloudFormation templates to [`crate::consumers`].
 
-use keyrum_control::failover::{DataCopy, Note};
-use keyrum_types::{Region, last_field_of};
+use keyrum_control::failover::{GapCause, Note};
 
 use super::functions::{Evaluator, Scope};
-use super::node::TemplateNode;
+use super::node::{TemplateNode, Value};
 use super::report::Report;
 use super::stacks::Resource;
-use crate::skip::Skip;
+use crate::consumers::{self, Property, Scan, Shape, Unknown, Unknowns};
 
-const BUCKET: &str = "AWS::S3::Bucket";
+/// The starts of the types that are no consumers, although they name keys. CDK's two resources pass outputs between Regions.
+const EXCLUDED_TYPES: [&str; 3] = ["AWS::KMS::", "AWS::IAM::", "Custom::CrossRegionExport"];
 
-/// Adds a note for each replica of a secret, and for each replication rule of a bucket, whose key is known.
-pub(super) fn note_data_copies<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
+/// The attributes under which the user can supply the ARN of an end of a copy.
+const ARN_ATTRIBUTES: [&str; 4] = ["Arn", "DBClusterArn", "DBInstanceArn", "BackupVaultArn"];
+
+/// Adds a note for each consumer.
+pub(super) fn note_consumers<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) {
+    let mut found = Vec::new();
     for (scope, resource) in evaluator.resources() {
-        let read = match resource.kind.as_str() {
-            "AWS::SecretsManager::Secret" => secret_copies,
-            BUCKET => bucket_copies,
-            _ => continue,
-        };
-        if scope.is_deployed(&resource.node).unwrap_or(true) {
-            if has_unknown_copy(scope, resource) {
-                let reason = format!(
-                    "The key or the Region of a replica of {} is unknown; supply it with --seed-parameter",
-                    resource.id
-                );
-                report.skip_in(resource.stack, &resource.id, &resource.node.at, Skip::permissions(None, reason));
-            }
-            let copies = read(scope, resource).unwrap_or_default();
-            report.notes.extend(copies.into_iter().map(|copy| (resource.stack, Note::DataCopy(copy))));
+        // A resource with a `child` is a nested stack that was read. Assume that an unknown `Condition` is true.
+        let is_excluded = resource.child.is_some() || EXCLUDED_TYPES.iter().any(|it| resource.kind.starts_with(it));
+        if !is_excluded && scope.is_deployed(&resource.node).unwrap_or(true) {
+            found.push((scope, resource, values_of(scope, resource)));
         }
+    }
+
+    let resources = Vec::from_iter(found.iter().map(|(scope, resource, (values, scan))| {
+        let target = &scope.stack.target;
+        let has_shape = Shape::of(&resource.kind).is_some();
+        let reference = || Some(scope.reference(&resource.id, &resource.node.at).ok()?.text().ok()?.to_owned());
+        let supplied_arn = || ARN_ATTRIBUTES.iter().find_map(|name| scope.supplied(&format!("{}.{name}", resource.id)));
+        consumers::Resource {
+            address: &resource.id,
+            resource_type: &resource.kind,
+            source: resource.node.at.to_source(),
+            partition: target.region.partition(),
+            account: target.account,
+            region: Some(target.region.clone()),
+            arn: has_shape.then(supplied_arn).flatten(),
+            reference: has_shape.then(reference).flatten(),
+            hash: target.hash(&resource.id),
+            values,
+            scan: scan.clone(),
+        }
+    }));
+
+    let unknowns = Unknowns { cause: GapCause::NotLoaded, resolve: &|_, _| None };
+    for (index, consumer) in consumers::read(&resources, unknowns) {
+        let (_, resource, _) = found[index];
+        report.notes.push((resource.stack, Note::Consumer(Box::new(consumer))));
     }
 }
 
-/// Returns whether a copy's key may be in the wrong Region, without the template showing it. The key of a bucket's copy is
-/// judged only if a template defines the destination.
-fn has_unknown_copy(scope: Scope<'_>, resource: &Resource) -> bool {
-    let is_unknown = |node: &TemplateNode, path: &[&str]| node.find(path).is_some_and(|it| it.require_known().is_err());
-    let is_hidden = |node: &TemplateNode, path: &[&str]| node.find(path).is_some_and(|it| it.map().is_err());
-    let (Ok(replicas), Ok(replication)) =
-        (scope.property(resource, "ReplicaRegions"), scope.property(resource, "ReplicationConfiguration"))
-    else {
-        return true;
+/// Returns the values of a resource's fields, and the keys in its other values.
+fn values_of(scope: Scope<'_>, resource: &Resource) -> (Property, Scan) {
+    let mut values = resource.node.find(&["Properties"]).and_then(|node| evaluate(scope, node)).unwrap_or_default();
+    if let ("AWS::Serverless::Function", Property::Map(members)) = (resource.kind.as_str(), &mut values) {
+        // These become the policies of the function's role.
+        members.remove("Policies");
+        for name in ["Environment", "KmsKeyArn"] {
+            let global = scope.global(resource, name).and_then(|node| evaluate(scope, node));
+            if let Some(global) = global.filter(|_| name == "Environment" || !members.contains_key(name)) {
+                members.insert(format!("Globals.{name}"), global);
+            }
+        }
+    } else if let ("AWS::Serverless::StateMachine", Property::Map(members)) = (resource.kind.as_str(), &mut values) {
+        members.remove("Policies");
+    }
+
+    let fields = consumers::take_fields(&resource.kind, &mut values);
+    let mut scan = Scan::default();
+    for (path, unknown) in scan.add_values(&values) {
+        scan.add_unknown(&path, unknown);
+    }
+    scan.references.clear();
+    (fields, scan)
+}
+
+/// Evaluates each function on its own, so that one which Keyrum cannot evaluate hides no other value.
+fn evaluate(scope: Scope<'_>, node: &TemplateNode) -> Option<Property> {
+    let is_call = match &node.value {
+        Value::Text(text) => text.contains("{{resolve:"),
+        Value::Map(fields) => {
+            fields.keys().any(|name| name.starts_with("Fn::") || (name == "Ref" && fields.len() == 1))
+        }
+        _ => false,
     };
+    if !is_call {
+        return convert(node, &|child| evaluate(scope, child));
+    }
 
-    let hides_secrets_key = |replica: &TemplateNode| {
-        is_unknown(replica, &[]) && (is_hidden(replica, &[]) || replica.find(&["KmsKeyId"]).is_some())
-    };
-    let hides_buckets_key = |rule: &TemplateNode| {
-        let key = ["Destination", "EncryptionConfiguration"];
-        let is_in_doubt = is_unknown(rule, &key) || (rule.find(&key).is_some() && is_unknown(rule, &["Status"]));
-        let bucket = text_at(rule, &["Destination", "Bucket"]);
-        is_hidden(rule, &[])
-            || is_hidden(rule, &["Destination"])
-            || (is_in_doubt && bucket.is_some_and(|arn| region_of_bucket(scope, arn).is_some()))
-    };
-    replicas.iter().flat_map(TemplateNode::one_or_many).any(hides_secrets_key)
-        || replication.is_some_and(|it| is_hidden(&it, &[]) || it.one_or_many_of("Rules").iter().any(hides_buckets_key))
+    let result = scope.evaluate(node).ok();
+    if let Some(result) = result.as_ref().filter(|result| !matches!(result.value, Value::Unknown(_))) {
+        return convert_result(result);
+    }
+
+    // A key may be in the known part of a text, or in a branch of a condition.
+    let operands = node.children().filter_map(|operand| evaluate(scope, operand));
+    let mut made_from = Vec::new();
+    for part in operands.chain(result.as_ref().and_then(convert_result)) {
+        collect_texts(part, &mut made_from);
+    }
+    Some(Property::Unknown(Unknown { made_from, is_complete: false }))
 }
 
-fn secret_copies(scope: Scope<'_>, secret: &Resource) -> Option<Vec<DataCopy>> {
-    let replicas = scope.property(secret, "ReplicaRegions").ok()??;
-    let key = scope.text_property(secret, "KmsKeyId").ok().flatten();
-
-    Some(Vec::from_iter(replicas.one_or_many().iter().filter_map(|replica| {
-        let target_key = replica.text_of("KmsKeyId").ok()?.filter(|key| !key.is_empty());
-        Some(DataCopy {
-            resource: secret.id.clone(),
-            region: Some(scope.stack.target.region.clone()),
-            key: key.clone(),
-            target_region: Some(text_at(replica, &["Region"])?.parse().ok()?),
-            target_key: target_key.unwrap_or(DataCopy::DEFAULT_SECRET_KEY).to_owned(),
-            source: Some(replica.at.to_source()),
-        })
-    })))
+fn convert_result(node: &TemplateNode) -> Option<Property> {
+    convert(node, &convert_result)
 }
 
-fn bucket_copies(scope: Scope<'_>, bucket: &Resource) -> Option<Vec<DataCopy>> {
-    let replication = scope.property(bucket, "ReplicationConfiguration").ok()??;
-    let key = scope.property(bucket, "BucketEncryption").ok().flatten().and_then(|encryption| {
-        let rule = encryption.one_or_many_of("ServerSideEncryptionConfiguration").first()?;
-        text_at(rule, &["ServerSideEncryptionByDefault", "KMSMasterKeyID"]).map(str::to_owned)
-    });
-
-    let rules = replication.one_or_many_of("Rules").iter().filter(|rule| text_at(rule, &["Status"]) == Some("Enabled"));
-    Some(Vec::from_iter(rules.filter_map(|rule| {
-        Some(DataCopy {
-            resource: bucket.id.clone(),
-            region: Some(scope.stack.target.region.clone()),
-            key: key.clone(),
-            target_region: text_at(rule, &["Destination", "Bucket"]).and_then(|arn| region_of_bucket(scope, arn)),
-            target_key: text_at(rule, &["Destination", "EncryptionConfiguration", "ReplicaKmsKeyID"])?.to_owned(),
-            source: Some(rule.at.to_source()),
-        })
-    })))
+/// Converts a value, with `inner` for its items and fields. Returns `None` if it is not set.
+fn convert(node: &TemplateNode, inner: &dyn Fn(&TemplateNode) -> Option<Property>) -> Option<Property> {
+    Some(match &node.value {
+        Value::Null => return None,
+        Value::Text(text) if text.is_empty() => return None,
+        Value::Text(text) => Property::Text(text.clone()),
+        Value::List(items) => Property::List(items.iter().filter_map(inner).collect()),
+        Value::Map(fields) => {
+            Property::Map(fields.iter().filter_map(|(name, field)| Some((name.clone(), inner(field)?))).collect())
+        }
+        Value::Unknown(problem) => {
+            let made_from = problem.missing.iter().map(|missing| missing.pattern.clone()).collect();
+            Property::Unknown(Unknown { made_from, is_complete: false })
+        }
+    })
 }
 
-/// Returns the Region of the stack that defines the bucket with an ARN.
-fn region_of_bucket(scope: Scope<'_>, arn: &str) -> Option<Region> {
-    let name = last_field_of(arn);
-    let (owner, _) = scope.evaluator.resources().find(|(scope, resource)| {
-        resource.kind == BUCKET
-            && scope.is_deployed(&resource.node).unwrap_or(true)
-            && scope.reference(&resource.id, &resource.node.at).is_ok_and(|id| id.text().is_ok_and(|id| id == name))
-    })?;
-    Some(owner.stack.target.region.clone())
-}
-
-fn text_at<'n>(node: &'n TemplateNode, path: &[&str]) -> Option<&'n str> {
-    node.find(path)?.text().ok()
+fn collect_texts(value: Property, texts: &mut Vec<String>) {
+    match value {
+        Property::Text(text) => texts.push(text),
+        Property::Unknown(unknown) => texts.extend(unknown.made_from),
+        Property::List(items) => items.into_iter().for_each(|item| collect_texts(item, texts)),
+        Property::Map(members) => members.into_values().for_each(|member| collect_texts(member, texts)),
+    }
 }

@@ -22,7 +22,13 @@ use super::stacks::Resource;
 use crate::catalog::MANAGED_POLICY;
 
 /// The properties that may stay unknown, because the translation does without their values.
-const OPTIONAL: &[&str] = &["BypassPolicyLockoutSafetyCheck", "Description", "LoginProfile", "PendingWindowInDays"];
+const OPTIONAL: &[&str] = &[
+    "BypassPolicyLockoutSafetyCheck",
+    "Description",
+    "LoginProfile",
+    "MaxSigninSessionDuration",
+    "PendingWindowInDays",
+];
 
 /// Extends the error about one missing value to all of them. Any other error is returned unchanged.
 pub(super) fn list_all<'a>(evaluator: &'a Evaluator<'a>, first: Problem) -> Problem {

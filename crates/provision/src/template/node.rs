@@ -22,6 +22,8 @@ pub(super) type Map = BTreeMap<String, TemplateNode>;
 pub(crate) struct Problem {
     pub(crate) at: Position,
     pub(crate) text: String,
+    /// Whether the text ends with a flag that solves the problem, so that the template needs no change.
+    pub(crate) suggests_flag: bool,
     /// Set if the template is valid, but Keyrum does not know a value.
     pub(super) missing: Option<Box<Missing>>,
 }
@@ -137,7 +139,7 @@ pub(super) enum Value {
 impl Position {
     /// Returns an error at this line.
     pub(super) fn problem(&self, text: impl Into<String>) -> Problem {
-        Problem { at: self.clone(), text: text.into(), missing: None }
+        Problem { at: self.clone(), text: text.into(), suggests_flag: false, missing: None }
     }
 
     /// Returns the problem of a value that the user can supply as `name`.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::functions::Scope;
 use super::node::{Result, TemplateNode, Value};
+use super::novelties::known_properties;
 use super::report::Report;
 use super::stacks::{Resource, SAM_TRANSFORM};
 use crate::skip::{Harmless, Kept, Skip};
@@ -104,12 +105,9 @@ pub(super) struct Evaluated<'a> {
 }
 
 impl<'a> Evaluated<'a> {
-    /// Evaluates a resource's properties, whose names must be in `known`.
-    pub(super) fn new(scope: Scope<'a>, resource: &'a Resource, known: &[&str]) -> Result<Self> {
-        let empty = resource.node.at.node(Value::Null);
-        let properties = resource.node.get("Properties")?.unwrap_or(&empty);
-        properties.check_fields(known)?;
-        let properties = scope.evaluate(properties)?;
+    /// Evaluates those of a resource's properties whose names are in `known`, and reports the others.
+    pub(super) fn new(scope: Scope<'a>, resource: &'a Resource, known: &[&str], report: &mut Report) -> Result<Self> {
+        let properties = scope.evaluate(&known_properties(scope, resource, (known, ATTRIBUTES), report)?)?;
         Ok(Self { scope, resource, properties })
     }
 

@@ -11,16 +11,18 @@ use keyrum_state::aws_policies;
 
 use super::functions::Scope;
 use super::node::{Map, Result, TemplateNode, Value};
+use super::novelties::note_property;
 use super::report::Report;
 use super::resource::{Evaluated, check_attributes};
 use super::stacks::{Resource, SamOwner};
-use crate::skip::{Harmless, Kept, Part, Skip};
+use crate::skip::{Kept, Part, Skip};
 
 /// The names of the policy templates that have no action of KMS, STS or IAM, separated by whitespace.
 const OTHER_TEMPLATES: &str = include_str!("sam_policy_templates.txt");
 
 /// The properties of an `AWS::Serverless::Function`.
 const FUNCTION_PROPERTIES: &[&str] = &[
+    "AcceleratorConfig",
     "Architectures",
     "AssumeRolePolicyDocument",
     "AutoPublishAlias",
@@ -60,6 +62,7 @@ const FUNCTION_PROPERTIES: &[&str] = &[
     "Role",
     "RolePath",
     "Runtime",
+    "RuntimeConfig",
     "RuntimeManagementConfig",
     "SnapStart",
     "SourceKMSKeyArn",
@@ -158,19 +161,17 @@ pub(super) fn role<'a>(
     // Report the unknown properties, because one may be a misspelled `Policies`.
     let globals = scope.stack.template.find(&["Globals", "Function"]).filter(|_| owner == SamOwner::Function);
     for source in [globals, resource.node.get("Properties")?].into_iter().flatten() {
-        for name in source.map()?.keys().filter(|name| !known_properties.contains(&name.as_str())) {
-            // SAM rejects a misspelled property, but a macro can add any.
-            let skip = if name.starts_with("Fn::") {
-                let arn = scope.iam_name(resource)?.arn;
-                let parts = [Part::InlinePolicy(None), Part::AttachedPolicy(None), Part::Boundary];
-                Skip::permissions(
-                    Some(&arn),
-                    format!("{} gets properties from {name}, which Keyrum cannot run", resource.id),
-                )
-                .keeping(parts.map(|part| Kept::Part(arn.clone(), part)))
-            } else {
-                Skip::harmless(Harmless::NoEffectInAws)
-            };
+        for (name, field) in source.map()?.iter().filter(|(name, _)| !known_properties.contains(&name.as_str())) {
+            if !name.starts_with("Fn::") {
+                note_property(scope, resource, name, field, report);
+                continue;
+            }
+
+            // A macro can add any property.
+            let arn = scope.iam_name(resource)?.arn;
+            let parts = [Part::InlinePolicy(None), Part::AttachedPolicy(None), Part::Boundary];
+            let reason = format!("{} gets properties from {name}, which Keyrum cannot run", resource.id);
+            let skip = Skip::permissions(Some(&arn), reason).keeping(parts.map(|part| Kept::Part(arn.clone(), part)));
             report.skip(resource, &format!("only the {noun}'s unknown property {name}"), skip);
         }
     }

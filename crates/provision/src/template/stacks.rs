@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use keyrum_node::digests::Digests;
+
 use super::document::{self, Reader};
 use super::node::{Result, TemplateNode, Value};
 use super::overrides::Overrides;
@@ -129,6 +131,8 @@ pub(super) struct Loader<'a> {
     pub(super) stacks: Vec<Stack>,
     /// The number of files that the loader has read.
     files_read: usize,
+    /// Their digests.
+    pub(super) digests: Digests,
     pub(super) reader: Reader,
     /// The index of the seed file that is being read. The caller increments it after each seed file.
     pub(super) seed_file: usize,
@@ -142,6 +146,7 @@ impl<'a> Loader<'a> {
             overrides,
             stacks: Vec::new(),
             files_read: 0,
+            digests: Digests::new(),
             reader: Reader::default(),
             seed_file: 0,
             incomplete: Vec::new(),
@@ -156,7 +161,7 @@ impl<'a> Loader<'a> {
                 "more than {FILES_MAX} files are included; load only the stacks that have keys or roles"
             )));
         }
-        self.reader.parse(file, &document::read(file, named_at)?)
+        self.reader.parse(file, &document::read(file, named_at, &mut self.digests)?)
     }
 
     /// Adds the stacks of a cloud assembly, which is the directory that `cdk synth` writes. `defaults` supplies the

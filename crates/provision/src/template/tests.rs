@@ -556,10 +556,6 @@ fn custom_resources_leave_a_gap_where_they_can_matter() {
         ("{Type: Acme::Keys::Copy, Properties: {Key: !GetAtt Key.Arn}}", Some("kind:key,")),
         ("{Type: Acme::Monitors::Monitor}", Some("kind:permissions")),
         ("{Type: Acme::Security::Role::MODULE}", Some("kind:permissions")),
-        (
-            "{Type: AWS::SecretsManager::Secret, Properties: {ReplicaRegions: [{Region: eu-west-1, KmsKeyId: !Ref Required}]}}",
-            Some("of a replica of It is unknown"),
-        ),
         ("{Type: Custom::LogRetention, Properties: {Days: 1}}", None),
         ("{Type: Custom::CDKBucketDeployment, Properties: {Key: !Ref Key}}", None),
         ("{Type: Custom::AWS, Properties: {Create: {service: EC2, action: createKeyPair}}}", None),

@@ -11,12 +11,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_types::Region;
-use serde::Deserialize;
+use keyrum_types::{Region, escape_for_terminal};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::context::only;
 use super::instance::{Instance, Kind, Link};
+use crate::consumers::{Property, Unknown};
+
+/// The blocks that can repeat, and then may each name another key.
+const REPEATED_BLOCKS: [&str; 2] = ["replica", "rule"];
+
+/// The attributes that tell the blocks of `replica` apart.
+const REGION_ATTRIBUTES: [&str; 2] = ["region", "region_name"];
 
 /// The member `configuration`.
 #[derive(Default, Deserialize)]
@@ -37,7 +44,7 @@ struct ProviderExpressions {
 }
 
 /// The Region of a provider configuration.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ProviderRegion {
     pub(super) region: Region,
     /// False for a variable's value, which an operator may have changed.
@@ -59,6 +66,12 @@ impl From<Value> for Variable {
 struct Module {
     resources: Option<Vec<Resource>>,
     module_calls: Option<BTreeMap<String, ModuleCall>>,
+    actions: Option<Vec<Action>>,
+}
+
+#[derive(Deserialize)]
+struct Action {
+    address: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -81,15 +94,29 @@ struct Provisioner {
     r#type: String,
 }
 
-/// The references of each path that is set. Constants can be secrets, and are dropped.
+/// The references in the expressions of a resource or a block. Constants can be secrets, and are dropped.
 #[derive(Default, Deserialize)]
 #[serde(from = "Value")]
-struct References(BTreeMap<String, Vec<String>>);
+struct References {
+    /// Those of each path that is set, in all of its blocks together.
+    by_path: BTreeMap<String, Vec<String>>,
+    /// Those of each of the [`REPEATED_BLOCKS`], with the block's Region if that is a constant.
+    blocks: BTreeMap<&'static str, Vec<(Option<Region>, References)>>,
+}
 
 impl From<Value> for References {
     fn from(expressions: Value) -> Self {
         let mut references = Self::default();
         references.add("", &expressions);
+
+        for name in REPEATED_BLOCKS {
+            for block in expressions[name].as_array().into_iter().flatten() {
+                let mut own = Self::default();
+                own.add(name, block);
+                let region = REGION_ATTRIBUTES.iter().find_map(|it| block[it]["constant_value"].as_str()?.parse().ok());
+                references.blocks.entry(name).or_default().push((region, own));
+            }
+        }
         references
     }
 }
@@ -97,7 +124,7 @@ impl From<Value> for References {
 impl References {
     fn add(&mut self, path: &str, expression: &Value) {
         let listed = expression["references"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let references = self.0.entry(path.to_owned()).or_default();
+        let references = self.by_path.entry(path.to_owned()).or_default();
         let mut previous = "";
         for reference in listed {
             // Each reference is followed by the objects that contain it.
@@ -119,7 +146,7 @@ impl References {
 
     /// Returns the instance and the attribute to which a path refers, if it has no other reference.
     fn sole(&self, path: &str) -> Option<(&str, &str)> {
-        let (first, others) = self.0.get(path)?.split_first()?;
+        let (first, others) = self.by_path.get(path)?.split_first()?;
         let all = || others.iter().chain([first]);
 
         let is_whole_policy =
@@ -151,7 +178,7 @@ impl References {
 
     /// Returns a path's references, without those to the index of its own instance.
     fn targets(&self, path: &str) -> impl Iterator<Item = &str> + use<'_> {
-        let references = self.0.get(path).into_iter().flatten().map(String::as_str);
+        let references = self.by_path.get(path).into_iter().flatten().map(String::as_str);
         references.filter(|reference| !["count.index", "each.key"].contains(reference))
     }
 
@@ -168,7 +195,8 @@ impl References {
 
     /// Returns whether the configuration has a path's block, but leaves the attribute to its default.
     fn omits(&self, path: &str) -> bool {
-        !self.0.contains_key(path) && path.rsplit_once('.').is_none_or(|(block, _)| self.0.contains_key(block))
+        !self.by_path.contains_key(path)
+            && path.rsplit_once('.').is_none_or(|(block, _)| self.by_path.contains_key(block))
     }
 }
 
@@ -206,6 +234,7 @@ pub(super) struct Index<'c> {
     resources: BTreeMap<String, &'c Resource>,
     /// The references of planned instances to data sources, with their modules and literal indexes.
     used: BTreeSet<String>,
+    actions: Vec<String>,
 }
 
 impl<'c> Index<'c> {
@@ -213,11 +242,18 @@ impl<'c> Index<'c> {
         for resource in module.resources.iter().flatten() {
             self.resources.insert(format!("{prefix}{}", resource.address), resource);
         }
+        let actions = module.actions.iter().flatten().filter_map(|action| action.address.as_ref());
+        self.actions.extend(actions.map(|address| escape_for_terminal(&format!("{prefix}{address}")).into_owned()));
         for (name, call) in module.module_calls.iter().flatten() {
             if let Some(child) = &call.module {
                 self.add(child, &format!("{prefix}module.{name}."));
             }
         }
+    }
+
+    /// Returns the addresses of all actions, whether or not the plan invokes them.
+    pub(super) fn actions(self) -> Vec<String> {
+        self.actions
     }
 
     pub(super) fn provider_of(&self, address: &str) -> Option<String> {
@@ -235,7 +271,7 @@ impl<'c> Index<'c> {
         if let Some(resource) = self.resources.get(&without_indexes(address))
             && let Some(module) = module_of(address, &resource.address)
         {
-            let references = resource.expressions.0.values().flatten().filter(|it| it.starts_with("data."));
+            let references = resource.expressions.by_path.values().flatten().filter(|it| it.starts_with("data."));
             self.used.extend(references.map(|reference| format!("{module}{reference}")));
         }
     }
@@ -261,7 +297,6 @@ impl<'c> Index<'c> {
             let has_default = match path.as_str() {
                 "constraints" => false,
                 "inline_policy" => instance.is_new,
-                "replica.kms_key_id" => true,
                 other => !other.contains('.'),
             };
             if has_default && resource.is_some_and(|resource| resource.expressions.omits(&path)) {
@@ -287,6 +322,118 @@ impl<'c> Index<'c> {
                 instance.shares_other_services = resource.expressions.are_arns_of_other_services(name);
             }
             instance.unknown.insert(path);
+        }
+    }
+
+    /// Notes what a consumer's unknown values are made from: those in its fields, and those at `other_paths`.
+    pub(super) fn note_origins(&self, instance: &mut Instance, other_paths: &BTreeSet<String>) {
+        let resource = self.resources.get(&without_indexes(&instance.address));
+        let origins = Origins {
+            references: resource.map(|resource| &resource.expressions),
+            module: resource.and_then(|resource| module_of(&instance.address, &resource.address)).unwrap_or_default(),
+            resource_type: &instance.resource_type,
+        };
+
+        origins.explain(&mut instance.fields, "");
+        for path in other_paths {
+            if let Some(origin) = origins.of(path) {
+                instance.scan.add_unknown(path, &origin);
+            }
+        }
+    }
+}
+
+/// The expressions of one instance of a consumer, or of one of its blocks.
+#[derive(Clone, Copy)]
+struct Origins<'a> {
+    /// `None` if the configuration does not show them, as for a `dynamic` block.
+    references: Option<&'a References>,
+    /// The start of the instance's address.
+    module: &'a str,
+    resource_type: &'a str,
+}
+
+impl<'a> Origins<'a> {
+    /// Gives each unknown value at or below a path its origin, and removes those that count as absent.
+    fn explain(self, value: &mut Property, path: &str) {
+        match value {
+            Property::Text(_) => {}
+            Property::Unknown(_) => *value = self.of(path).map_or_default(Property::Unknown),
+            Property::Map(members) => {
+                members.iter_mut().for_each(|(name, member)| self.explain(member, &nested_path(path, name)));
+            }
+            Property::List(items) => {
+                let count = items.len();
+                for (index, item) in items.iter_mut().enumerate() {
+                    let is_repeated = REPEATED_BLOCKS.contains(&path);
+                    let references = if is_repeated { self.block(path, item, index, count) } else { self.references };
+                    Self { references, ..self }.explain(item, path);
+                }
+            }
+        }
+    }
+
+    /// Returns the expressions of the block that has become one of `count` items. Most blocks form a set, whose order
+    /// differs from the configuration's.
+    fn block(self, name: &str, item: &Property, index: usize, count: usize) -> Option<&'a References> {
+        let blocks = self.references?.blocks.get(name)?;
+        let is_in = |region: &Region| {
+            let mut named = REGION_ATTRIBUTES.iter().flat_map(|attribute| item.find(attribute));
+            named.any(|it| matches!(it, Property::Text(text) if text == region.as_str()))
+        };
+        if let Some((_, references)) = blocks.iter().find(|(region, _)| region.as_ref().is_some_and(is_in)) {
+            return Some(references);
+        }
+
+        // Any further item comes from a `dynamic` block.
+        if blocks.len() != count {
+            return None;
+        }
+        if self.resource_type == "aws_s3_bucket_replication_configuration" {
+            return Some(&blocks[index].1);
+        }
+        only(blocks.iter().filter(|(region, _)| region.is_none())).map(|(_, references)| references)
+    }
+
+    /// Returns what the unknown value at a path is made from. Returns `None` if the configuration omits it: the provider
+    /// then only computes it, as it does every new bucket's `replication_configuration`.
+    fn of(self, path: &str) -> Option<Unknown> {
+        let Some(references) = self.references else {
+            return Some(Unknown::default());
+        };
+
+        // The value may be a member of an attribute's map or object, whose references are listed together.
+        let mut outer = path.rmatch_indices('.').map(|(end, _)| &path[..end]);
+        if let Some(attribute) = outer.find(|outer| references.targets(outer).next().is_some()) {
+            return Some(Unknown { is_complete: false, ..self.made_from(references.targets(attribute)) });
+        }
+        if references.omits(path) && !self.is_never_computed(path) {
+            return None;
+        }
+
+        let inner = references.by_path.keys().filter(|inner| *inner == path || is_part_of(inner, path));
+        let inner = Vec::from_iter(inner);
+        let origin = self.made_from(inner.iter().flat_map(|inner| references.targets(inner)));
+        Some(Unknown { is_complete: origin.is_complete && inner == [path], ..origin })
+    }
+
+    /// Returns whether a block is unknown only if it is `dynamic`, in which case it looks omitted.
+    fn is_never_computed(self, path: &str) -> bool {
+        match self.resource_type {
+            "aws_dynamodb_table" => path == "replica",
+            "aws_s3_bucket_replication_configuration" => !path.ends_with(".id") && !path.ends_with(".prefix"),
+            "aws_lambda_function" => path == "environment",
+            _ => path == "rule",
+        }
+    }
+
+    fn made_from<'r>(self, references: impl Iterator<Item = &'r str>) -> Unknown {
+        let is_hidden =
+            |reference: &&str| ["var.", "local.", "module.", "each."].iter().any(|it| reference.starts_with(it));
+        let (hidden, shown): (BTreeSet<_>, BTreeSet<_>) = references.partition(is_hidden);
+        Unknown {
+            is_complete: hidden.is_empty() && !shown.is_empty(),
+            made_from: shown.iter().map(|reference| format!("{}{reference}", self.module)).collect(),
         }
     }
 }

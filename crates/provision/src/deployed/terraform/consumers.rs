@@ -1,87 +1,202 @@
-//! Reads the keys under which Secrets Manager and S3 copy data to another Region, for the failover check.
+//! Passes the resources of a state or plan that Keyrum does not load to [`crate::consumers`], and follows the references
+//! of a plan's unknown keys and links.
 
-use keyrum_authz::one_or_many;
-use keyrum_control::failover::{DataCopy, GapCause, Note};
-use keyrum_types::last_field_of;
-use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::context::Context;
+use keyrum_control::failover::consumer::{Consumer, Key, Peer, Row};
+use keyrum_control::failover::{GapCause, Note};
+use keyrum_types::{AccountId, account_id_of};
+
+use super::context::{Context, only};
 use super::instance::{Instance, Kind};
+use crate::consumers::{self, Referent, Resource, Scan, Unknowns};
 use crate::deployed::inventory::Inventory;
-use crate::skip::Skip;
+use crate::holders::HolderKind;
+
+/// The attributes of a new bucket, secret, table, database or group that identify it. The empty one stands for an attribute
+/// after a computed index, which the configuration does not show.
+const IDENTIFIERS: [&str; 9] = [
+    "",
+    "arn",
+    "bucket",
+    "cluster_identifier",
+    "global_cluster_identifier",
+    "global_replication_group_id",
+    "id",
+    "identifier",
+    "name",
+];
 
 impl Context<'_> {
-    /// Adds a note for each replica of a secret, and for each replication rule of a bucket, whose key is known.
-    pub(super) fn note_data_copies(&self, inventory: &mut Inventory) {
-        for consumer in &self.state.consumers {
-            let definition = self.definition(consumer);
-            let copies =
-                if consumer.kind == Kind::Secret { self.secret_copies(consumer) } else { self.bucket_copies(consumer) };
-            let keys = ["replica.kms_key_id", "replica.region", "rule.destination.encryption_configuration"];
-            if keys.iter().any(|path| consumer.is_unknown(path)) {
-                let skip = Skip::permissions(None, "the plan does not know the key or the Region of its replica");
-                inventory.report.skip(&definition, skip.caused_by(GapCause::KnownAfterApply));
-            }
-            for copy in copies {
-                let source = Some(inventory.report.position(&definition).to_source());
-                inventory.report.note(&definition, Note::DataCopy(DataCopy { source, ..copy }));
-            }
+    /// Adds a note for each consumer.
+    pub(super) fn note_consumers(&self, inventory: &mut Inventory) {
+        let embedding = self.state.instances.iter().filter(|instance| !instance.scan.is_empty());
+        let instances = Vec::from_iter(self.state.consumers.iter().chain(embedding));
+        let mut consumers = self.read_consumers(&instances, inventory);
+
+        let removed = self.read_consumers(&Vec::from_iter(&self.state.removed_parts), inventory);
+        retract(&mut consumers, &removed);
+        self.infer_accounts_of_buckets(&mut consumers, &instances);
+
+        for (index, consumer) in consumers {
+            inventory.report.note(&self.definition(instances[index]), Note::Consumer(Box::new(consumer)));
         }
     }
 
-    fn secret_copies(&self, secret: &Instance) -> Vec<DataCopy> {
-        let default_key = (!secret.is_unknown("replica.kms_key_id")).then_some(DataCopy::DEFAULT_SECRET_KEY);
-        Vec::from_iter(secret.items("replica").iter().filter_map(|replica| {
-            Some(DataCopy {
-                resource: secret.address.clone(),
-                region: self.region(secret),
-                key: secret.text("kms_key_id").map(str::to_owned),
-                target_region: Some(replica["region"].as_str()?.parse().ok()?),
-                target_key: find_text(replica, "kms_key_id").or(default_key)?.to_owned(),
-                source: None,
-            })
-        }))
-    }
+    fn read_consumers(&self, instances: &[&Instance], inventory: &Inventory) -> Vec<(usize, Consumer)> {
+        let source = inventory.report.position(&self.whole_file()).to_source();
+        let in_arns = self.accounts_of_consumers();
+        let resources = Vec::from_iter(instances.iter().map(|instance| Resource {
+            address: &instance.address,
+            resource_type: &instance.resource_type,
+            source: source.clone(),
+            partition: self.partition,
+            account: self.account_of_consumer(instance, &in_arns, inventory).unwrap_or(self.target.account),
+            region: self.region(instance),
+            arn: instance.text("arn"),
+            reference: None,
+            hash: self.target.hash(&instance.address),
+            values: &instance.fields,
+            scan: self.resolve_scan(&instance.scan, inventory),
+        }));
 
-    fn bucket_copies(&self, instance: &Instance) -> Vec<DataCopy> {
-        // A bucket's own attributes are as old as its last refresh, so a resource of its own takes precedence.
-        let name = instance.bucket_name();
-        let rules = match (instance.kind, instance.items("replication_configuration")) {
-            (Kind::BucketReplication, _) => instance.items("rule"),
-            (Kind::Bucket, [own]) if self.of_bucket(Kind::BucketReplication, name).is_none() => {
-                one_or_many(&own["rules"])
+        // The plan knows the name of an existing resource, so a value that is unknown although it refers to one is another.
+        let new = instances.iter().zip(&resources).filter(|(instance, _)| instance.is_new);
+        let referents = BTreeMap::from_iter(new.filter_map(|(_, it)| Some((it.address, it.as_referent()?))));
+        let resolve = |wanted: Referent, reference: &str| {
+            let (targets, attribute) = self.state.referred_to_by(reference);
+            let target = only(targets)?;
+            match wanted {
+                Referent::Key => self.planned_key_name(target, attribute, inventory),
+                Referent::Role if target.kind == Kind::Holder(HolderKind::Role) && target.is_new => {
+                    self.iam_arn(target, "role", inventory).filter(|_| matches!(attribute, "" | "arn"))
+                }
+                _ => match referents.get(target.address.as_str())? {
+                    (referent, text) if *referent == wanted && IDENTIFIERS.contains(&attribute) => Some(text.clone()),
+                    _ => None,
+                },
             }
-            _ => return Vec::new(),
         };
-        let encryption = self
-            .of_bucket(Kind::BucketEncryption, name)
-            .map(|encryption| encryption.get("rule"))
-            .or_else(|| Some(self.of_bucket(Kind::Bucket, name)?.get("server_side_encryption_configuration")));
 
-        Vec::from_iter(rules.iter().filter(|rule| rule["status"] == "Enabled").filter_map(|rule| {
-            let destination = &rule["destination"];
-            let target_bucket =
-                find_text(destination, "bucket").and_then(|arn| self.of_bucket(Kind::Bucket, last_field_of(arn)));
-            Some(DataCopy {
-                resource: instance.address.clone(),
-                region: self.region(instance),
-                key: encryption.and_then(|blocks| find_text(blocks, "kms_master_key_id")).map(str::to_owned),
-                target_region: target_bucket.and_then(|bucket| self.region(bucket)),
-                target_key: find_text(destination, "replica_kms_key_id")?.to_owned(),
-                source: None,
-            })
-        }))
+        let cause = if self.state.is_plan { GapCause::KnownAfterApply } else { GapCause::NotLoaded };
+        consumers::read(&resources, Unknowns { cause, resolve: &resolve })
     }
 
-    fn of_bucket(&self, kind: Kind, name: &str) -> Option<&Instance> {
-        self.state.consumers.iter().find(|consumer| consumer.kind == kind && consumer.bucket_name() == name)
+    /// Returns the value that an attribute of a new key or alias will have. Without an attribute, that is its ARN.
+    fn planned_key_name(&self, target: &Instance, attribute: &str, inventory: &Inventory) -> Option<String> {
+        if !target.is_new {
+            return None;
+        }
+        match (target.kind, attribute) {
+            (Kind::Key { .. }, "id" | "key_id") => Some(self.loaded_place(target, inventory)?.key.id.to_string()),
+            (Kind::Alias, "id") => target.text("name").map(str::to_owned),
+            (Kind::Alias, "target_key_id") => target.text(attribute).map(str::to_owned),
+            (_, "" | "arn") => self.key_arn_of(target, inventory),
+            _ => None,
+        }
+    }
+
+    /// Returns the ARN of a key, an alias or the data source of a key.
+    fn key_arn_of(&self, target: &Instance, inventory: &Inventory) -> Option<String> {
+        match target.kind {
+            Kind::Key { .. } => Some(self.loaded_place(target, inventory)?.arn()),
+            Kind::Alias | Kind::Data if let Some(arn) = target.text("arn") => Some(arn.to_owned()),
+            Kind::Alias => {
+                let (region, account) = (self.region(target)?, self.account(target, inventory)?);
+                Some(format!("arn:{}:kms:{region}:{account}:{}", self.partition, target.text("name")?))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns a scan with a mention in place of each reference. A computed index may select any instance.
+    fn resolve_scan(&self, scan: &Scan, inventory: &Inventory) -> Scan {
+        let mut resolved = scan.clone();
+        for reference in std::mem::take(&mut resolved.references) {
+            let (targets, _) = self.state.referred_to_by(&reference);
+            resolved.has_unknown_key |= targets.is_empty() && reference.contains("data.");
+            for target in targets {
+                match self.key_arn_of(target, inventory) {
+                    Some(arn) => resolved.add_text(&arn),
+                    None => resolved.has_unknown_key = true,
+                }
+            }
+        }
+        resolved
+    }
+
+    /// Returns the accounts in the consumers' ARNs, by provider. `None` stands for an unknown provider.
+    fn accounts_of_consumers(&self) -> BTreeMap<Option<&str>, BTreeSet<AccountId>> {
+        let mut accounts = BTreeMap::<_, BTreeSet<_>>::new();
+        for consumer in &self.state.consumers {
+            let account = consumer.text("arn").and_then(account_id_of);
+            accounts.entry(consumer.provider.as_deref()).or_default().extend(account);
+        }
+        accounts
+    }
+
+    /// Returns a consumer's account, unless it may be one of several.
+    fn account_of_consumer(
+        &self,
+        instance: &Instance,
+        in_arns: &BTreeMap<Option<&str>, BTreeSet<AccountId>>,
+        inventory: &Inventory,
+    ) -> Option<AccountId> {
+        let own = instance.text("arn").and_then(account_id_of);
+        let of_provider = || only(in_arns.get(&instance.provider.as_deref())?).copied();
+        own.or_else(of_provider).or_else(|| self.account(instance, inventory))
+    }
+
+    /// Gives each bucket whose file shows no account, or several, the one that its settings show: that of its replication role, or
+    /// else that of the rules which copy to it, or else that of its key. A bucket's ARN has none.
+    fn infer_accounts_of_buckets(&self, consumers: &mut [(usize, Consumer)], instances: &[&Instance]) {
+        let mut of_keys = BTreeMap::new();
+        let mut of_rules = BTreeMap::new();
+        let mut of_roles = BTreeMap::new();
+        for (_, bucket) in consumers.iter().filter(|(_, consumer)| consumer.row == Row::Bucket) {
+            if let Key::Named(key) = &bucket.key {
+                of_keys.extend(bucket.arn.clone().zip(account_id_of(key)));
+            }
+            for link in &bucket.links {
+                if let Peer::Destination(rule) = &link.peer {
+                    of_rules.extend(Some(rule.bucket.clone()).zip(rule.account));
+                    of_roles.extend(bucket.arn.clone().zip(rule.role.known().and_then(|role| account_id_of(role))));
+                }
+            }
+        }
+
+        let in_arns = self.accounts_of_consumers();
+        for (index, bucket) in consumers.iter_mut().filter(|(_, consumer)| consumer.row == Row::Bucket) {
+            let instance = instances[*index];
+            let of_provider = in_arns.get(&instance.provider.as_deref()).into_iter().flatten();
+            let is_certain = BTreeSet::from_iter(of_provider.chain(self.possible_accounts(instance))).len() == 1;
+            let shown =
+                bucket.arn.as_ref().and_then(|arn| of_roles.get(arn).or(of_rules.get(arn)).or(of_keys.get(arn)));
+            if let (false, Some(account)) = (is_certain, shown) {
+                bucket.account = *account;
+            }
+        }
     }
 }
 
-/// Returns the first attribute with a name that is set, at any depth of some blocks.
-fn find_text<'v>(blocks: &'v Value, name: &str) -> Option<&'v str> {
-    one_or_many(blocks).iter().find_map(|block| {
-        let own = block[name].as_str().filter(|text| !text.is_empty());
-        own.or_else(|| block.as_object()?.values().find_map(|inner| find_text(inner, name)))
-    })
+/// Takes what the `removed` parts of a plan have set from their owners, which repeat it since their last refresh.
+fn retract(consumers: &mut [(usize, Consumer)], removed: &[(usize, Consumer)]) {
+    let mut parts = BTreeMap::<_, Vec<&Consumer>>::new();
+    for (_, part) in removed.iter().filter(|(_, part)| part.arn.is_some()) {
+        parts.entry((part.row, part.arn.clone())).or_default().push(part);
+    }
+
+    for (_, owner) in consumers.iter_mut().filter(|(_, consumer)| !consumer.is_part) {
+        for part in parts.get(&(owner.row, owner.arn.clone())).into_iter().flatten() {
+            if part.key != Key::Unstated {
+                owner.key = Key::None;
+            }
+            if part.policy.is_some() {
+                owner.policy = None;
+            }
+            // One part has all of a bucket's rules.
+            let is_bucket = owner.row == Row::Bucket;
+            owner.links.retain(|own| !part.links.iter().any(|link| is_bucket || link.peer.is_same_end(&own.peer)));
+        }
+    }
 }

@@ -1,134 +1,63 @@
 //! Parses the three JSON documents of Terraform and OpenTofu into one list of resource *instances*: a raw state, a state
 //! from `show -json`, and a plan from `show -json`.
 //!
-//! All three contain other resources' secrets in plain text. The parser therefore keeps only the [`ATTRIBUTES`] of the
-//! types that Keyrum reads, and drops each other resource as soon as it ends. No error quotes the file.
+//! All three contain secrets in plain text. As soon as a resource ends, `attributes` therefore drops what Keyrum does not
+//! read of it. No error quotes the file.
 //!
 //! Source: Terraform documentation, "JSON Output Format".
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use keyrum_types::escape_for_terminal;
-use serde::de::{self, IgnoredAny, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::error::Category;
 use serde_json::{Map, Value};
 
+use super::attributes::Attributes;
 use super::configuration::{Configuration, ProviderRegion, Variable};
 use super::instance::{Instance, Kind, OrganizationPart};
 use super::policy_document::LateDocument;
+use crate::consumers::{Property, Scan, Shape};
 use crate::holders::HolderKind;
+use crate::unread;
 
-/// The attributes that Keyrum reads, in order. `grant_token` and [`MATERIAL`] are not among them.
-const ATTRIBUTES: [&str; 78] = [
-    "accounts",
-    "arn",
-    "assume_role_policy",
-    "bucket",
-    "constraints",
-    "content",
-    "control_identifier",
-    "custom_key_store_id",
-    "customer_master_key_spec",
-    "description",
-    "desired_state",
-    "enable_key_rotation",
-    "enabled",
-    "grant_id",
-    "grantee_principal",
-    "group",
-    "group_name",
-    "groups",
-    "id",
-    "inline_policy",
-    "is_enabled",
-    "key_id",
-    "key_rotation_enabled",
-    "key_spec",
-    "key_state",
-    "key_usage",
-    "kms_key_id",
-    "managed_policy_arns",
-    "master_account_id",
-    "max_session_duration",
-    "multi_region",
-    "name",
-    "name_prefix",
-    "operations",
-    "override_json",
-    "override_policy_documents",
-    "parent_id",
-    "path",
-    "permissions_boundary",
-    "policy",
-    "policy_arn",
-    "policy_arns",
-    "policy_document",
-    "policy_id",
-    "policy_names",
-    "primary_key_arn",
-    "region",
-    "replica",
-    "replication_configuration",
-    "resource_arn",
-    "resource_arns",
-    "retiring_principal",
-    "role",
-    "role_name",
-    "roles",
-    "roots",
-    "rotation_period_in_days",
-    "rule",
-    "server_side_encryption_configuration",
-    "service_name",
-    "session_policy",
-    "source_json",
-    "source_policy_documents",
-    "statement",
-    "tags",
-    "tags_all",
-    "target_id",
-    "target_key_arn",
-    "target_key_id",
-    "template_body",
-    "type",
-    "type_name",
-    "unique_id",
-    "user",
-    "user_name",
-    "users",
-    "version",
-    "vpc_endpoint_id",
-];
-
-/// The attribute with imported key material. Only whether it is set is kept.
-pub(super) const MATERIAL: &str = "key_material_base64";
-
-/// The relevant resources of a state or plan.
-#[derive(Clone, Default)]
+/// The relevant resources of a state or plan. Each list is sorted by address.
+///
+/// Stored: a reduced file has this form. See `reduced` before you add to it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(in crate::deployed) struct State {
     pub(in crate::deployed) is_plan: bool,
     /// Whether the file has no managed resource of any type. A state that only yields all of them to a plan is not empty.
     pub(super) is_empty: bool,
-    /// The instances that exist, or that will exist once the plan is applied. A plan's are sorted by address.
+    /// The instances that exist, or that will exist once the plan is applied.
     pub(super) instances: Vec<Instance>,
     /// The instances that a plan deletes, replaces or changes, as they are before it.
     pub(super) previous: Vec<Instance>,
-    /// The secrets, buckets and their settings, which are not loaded, but name keys. A plan's are sorted by address.
+    /// The instances that are not loaded, but may name a key or be an end of a copy.
     pub(super) consumers: Vec<Instance>,
+    /// The settings of consumers that a plan deletes, such as a bucket's replication.
+    pub(super) removed_parts: Vec<Instance>,
     /// The resources of AWS Organizations, apart from the policies.
     pub(super) organization: Vec<Instance>,
     /// The policy documents that a plan evaluates only when it is applied, by address.
     pub(super) late_documents: BTreeMap<String, LateDocument>,
-    /// The addresses of all policy documents and hosts of provisioners, which another plan or state may have as gaps.
+    /// The addresses of all policy documents, actions and hosts of provisioners, which another plan or state may have as
+    /// gaps.
     pub(super) possible_gaps: BTreeSet<String>,
     /// The reason for each new key that is not loaded because the cluster cannot have its Region, by address.
+    #[serde(skip)]
     pub(super) excluded_keys: BTreeMap<String, String>,
     /// The addresses of the instances whose provisioners run a command. A state shows no provisioners, so it has those
     /// that probably do.
     pub(super) commands: BTreeSet<String>,
+    /// The addresses of the actions that a plan invokes, unless they are harmless.
+    pub(super) actions: BTreeSet<String>,
+    /// The addresses of the resources that are neither managed, nor data sources, nor ephemeral.
+    pub(super) unknown_modes: BTreeSet<String>,
     /// The number of managed resources of other types.
+    #[serde(skip)]
     pub(super) skipped: usize,
     /// Whether planning failed, so that changes may be missing.
     pub(super) has_failed: bool,
@@ -136,6 +65,9 @@ pub(in crate::deployed) struct State {
     pub(super) has_late_reads: bool,
     /// The Region of each provider configuration that shows one.
     pub(super) provider_regions: BTreeMap<String, ProviderRegion>,
+    /// Whether the file was reduced by a version that read less than this one.
+    #[serde(skip)]
+    pub(super) is_outdated: bool,
 }
 
 /// The top-level members of all three documents.
@@ -155,6 +87,14 @@ struct File {
     configuration: Option<Configuration>,
     variables: Option<BTreeMap<String, Variable>>,
     errored: Option<bool>,
+    action_invocations: Option<Vec<ActionInvocation>>,
+}
+
+/// A call of an action, which replaces a provisioner from Terraform 1.14 on. Its arguments can be secrets.
+#[derive(Deserialize)]
+struct ActionInvocation {
+    address: String,
+    r#type: String,
 }
 
 #[derive(Deserialize)]
@@ -225,8 +165,11 @@ struct Change {
 trait Typed {
     fn mode_and_type(&self) -> (&str, &str);
 
-    /// Returns the address of an instance in `show -json`, unless a change deletes it.
-    fn address(&self) -> Option<&str>;
+    /// Returns the address, which in a raw state has no index.
+    fn address(&self) -> String;
+
+    /// Drops what Keyrum does not read of its attributes.
+    fn reduce(&mut self, kind: Kind);
 }
 
 impl Typed for RawResource {
@@ -234,8 +177,16 @@ impl Typed for RawResource {
         (&self.mode, &self.r#type)
     }
 
-    fn address(&self) -> Option<&str> {
-        None
+    fn address(&self) -> String {
+        let module = self.module.as_ref().map_or_default(|module| format!("{module}."));
+        let mode = if self.mode == "managed" { String::new() } else { format!("{}.", self.mode) };
+        format!("{module}{mode}{}.{}", self.r#type, self.name)
+    }
+
+    fn reduce(&mut self, kind: Kind) {
+        for instance in self.instances.iter_mut().flatten() {
+            instance.attributes.reduce(&self.r#type, kind, &Attributes::default());
+        }
     }
 }
 
@@ -244,8 +195,12 @@ impl Typed for ShownResource {
         (&self.mode, &self.r#type)
     }
 
-    fn address(&self) -> Option<&str> {
-        Some(&self.address)
+    fn address(&self) -> String {
+        self.address.clone()
+    }
+
+    fn reduce(&mut self, kind: Kind) {
+        self.values.reduce(&self.r#type, kind, &Attributes::default());
     }
 }
 
@@ -254,83 +209,59 @@ impl Typed for ResourceChange {
         (&self.mode, &self.r#type)
     }
 
-    fn address(&self) -> Option<&str> {
-        (self.change.actions != ["delete"]).then_some(self.address.as_str())
+    fn address(&self) -> String {
+        self.address.clone()
+    }
+
+    fn reduce(&mut self, kind: Kind) {
+        let Change { before, after, after_unknown, .. } = &mut self.change;
+        before.reduce(&self.r#type, kind, &Attributes::default());
+        after.reduce(&self.r#type, kind, after_unknown);
+        after_unknown.keep_names(&self.r#type, kind);
     }
 }
 
-/// A resource, or only its mode and address if Keyrum does not read its type.
+/// A resource, or only its address if Keyrum reads nothing else of it.
 enum Kept<T> {
     Relevant(Kind, Box<T>),
-    Other { is_data: bool, address: Option<String> },
+    /// A data source or an ephemeral resource, both of which only read.
+    OtherData(String),
+    UnknownMode(String),
 }
 
 impl<'de, T: Deserialize<'de> + Typed> Deserialize<'de> for Kept<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let resource = T::deserialize(deserializer)?;
+        let mut resource = T::deserialize(deserializer)?;
         let (mode, name) = resource.mode_and_type();
-        let is_data = mode == "data";
-        Ok(match Kind::of(name, is_data) {
-            Some(kind) => Self::Relevant(kind, Box::new(resource)),
-            None => Self::Other { is_data, address: resource.address().map(str::to_owned) },
-        })
+        let is_data = match mode {
+            "managed" => false,
+            "data" | "ephemeral" => true,
+            _ => return Ok(Self::UnknownMode(resource.address())),
+        };
+
+        let Some(kind) = Kind::of(name, is_data) else {
+            return Ok(Self::OtherData(resource.address()));
+        };
+        resource.reduce(kind);
+        Ok(Self::Relevant(kind, Box::new(resource)))
     }
 }
 
-/// The [`ATTRIBUTES`] of an object. A null or a Boolean in its place has none.
-#[derive(Default)]
-struct Attributes(Map<String, Value>);
-
-impl<'de> Deserialize<'de> for Attributes {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Self::default())
-    }
-}
-
-impl<'de> Visitor<'de> for Attributes {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_unit<E: de::Error>(self) -> Result<Self, E> {
-        Ok(self)
-    }
-
-    fn visit_bool<E: de::Error>(self, _: bool) -> Result<Self, E> {
-        Ok(self)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut members: A) -> Result<Self, A::Error> {
-        while let Some(name) = members.next_key::<String>()? {
-            if ATTRIBUTES.binary_search(&name.as_str()).is_ok() {
-                self.0.insert(name, members.next_value()?);
-            } else if name == MATERIAL {
-                let is_set = members.next_value::<Option<IgnoredAny>>()?.is_some();
-                self.0.insert(name, is_set.into());
-            } else {
-                members.next_value::<IgnoredAny>()?;
-            }
-        }
-        Ok(self)
-    }
+/// Describes why JSON cannot be parsed, without the parser's own message, which can quote a value.
+pub(super) fn describe_error(error: &serde_json::Error, file: &str, writer: &str, command: &str) -> String {
+    let problem = match error.classify() {
+        Category::Eof => "ends too early".to_owned(),
+        Category::Data => format!("has a member that {writer} would not write"),
+        Category::Syntax | Category::Io => "is not valid JSON".to_owned(),
+    };
+    format!("{file} {problem}, at line {}, column {}, so write it again with {command}", error.line(), error.column())
 }
 
 impl State {
     /// Parses a state or a plan.
     pub(in crate::deployed) fn parse(text: &str) -> Result<Self, String> {
-        // The parser's own message can quote a value.
-        let file: File = serde_json::from_str(text).map_err(|error| {
-            let problem = match error.classify() {
-                Category::Eof => "ends too early",
-                Category::Data => "has a member that Terraform would not write",
-                Category::Syntax | Category::Io => "is not valid JSON",
-            };
-            let line = error.line();
-            let column = error.column();
-            format!("the state or plan {problem}, at line {line}, column {column}, so write it again with `terraform show -json`")
-        })?;
+        let file: File = serde_json::from_str(text)
+            .map_err(|error| describe_error(&error, "the state or plan", "Terraform", "`terraform show -json`"))?;
         file.check_version()?;
 
         let mut state = Self {
@@ -350,32 +281,69 @@ impl State {
             let configuration = file.configuration.unwrap_or_default();
             state.provider_regions = configuration.provider_regions(&file.variables.unwrap_or_default());
             state.apply_changes(file.resource_changes.unwrap_or_default(), &configuration);
+            state.add_actions(file.action_invocations.unwrap_or_default(), &configuration);
         } else {
             let hosts = state.instances.iter().filter(|instance| instance.kind == Kind::ProvisionerHost);
             state.commands = hosts.map(|host| host.address.clone()).collect();
         }
 
+        state.separate_kinds();
+        state.sort();
+        Ok(state)
+    }
+
+    /// Moves the instances that are not loaded to their own lists.
+    fn separate_kinds(&mut self) {
         // The resources that use an evaluated document have its text.
         let is_unused = |instance: &mut Instance| matches!(instance.kind, Kind::PolicyDocument | Kind::ProvisionerHost);
-        state.possible_gaps = state.instances.extract_if(.., is_unused).map(|instance| instance.address).collect();
-        state.consumers = state.instances.extract_if(.., |instance| instance.kind.is_consumer()).collect();
-        let is_of_organization = |instance: &Instance| matches!(instance.kind, Kind::Organization(_));
-        state.organization = state.instances.extract_if(.., |instance| is_of_organization(instance)).collect();
-        let is_attachment = |instance: &Instance| instance.kind == Kind::Organization(OrganizationPart::Attachment);
-        state.previous.retain(|it| is_attachment(it) || !(it.kind.is_consumer() || is_of_organization(it)));
+        self.possible_gaps.extend(self.instances.extract_if(.., is_unused).map(|instance| instance.address));
 
-        let has_only_data = state.instances.iter().all(|instance| instance.kind == Kind::Data);
-        state.is_empty =
-            has_only_data && state.skipped == 0 && state.previous.is_empty() && state.organization.is_empty();
-        Ok(state)
+        let is_consumer = |instance: &mut Instance| instance.kind == Kind::Consumer;
+        let may_matter = |it: &Instance| {
+            !it.scan.is_empty() || Shape::of(&it.resource_type).is_some_and(|shape| shape.has_data(&it.fields))
+        };
+        self.consumers = self.instances.extract_if(.., is_consumer).filter(may_matter).collect();
+        let is_part = |instance: &Instance| Shape::of(&instance.resource_type).is_some_and(Shape::is_part);
+        self.removed_parts = self.previous.extract_if(.., is_consumer).filter(is_part).collect();
+
+        let is_of_organization = |instance: &Instance| matches!(instance.kind, Kind::Organization(_));
+        self.organization = self.instances.extract_if(.., |instance| is_of_organization(instance)).collect();
+        let is_attachment = |instance: &Instance| instance.kind == Kind::Organization(OrganizationPart::Attachment);
+        self.previous.retain(|instance| is_attachment(instance) || !is_of_organization(instance));
+
+        let has_only_data = self.instances.iter().all(|instance| instance.kind == Kind::Data);
+        self.is_empty = has_only_data && self.skipped == 0 && self.previous.is_empty() && self.organization.is_empty();
+    }
+
+    /// Returns all lists of instances.
+    pub(super) fn lists_mut(&mut self) -> [&mut Vec<Instance>; 5] {
+        [&mut self.instances, &mut self.previous, &mut self.consumers, &mut self.removed_parts, &mut self.organization]
+    }
+
+    /// Sorts the instances, so that they can be searched, and no result depends on the file's order.
+    pub(super) fn sort(&mut self) {
+        for list in self.lists_mut() {
+            list.sort_by(|one, other| one.address.cmp(&other.address));
+        }
     }
 
     /// Returns the instance that a plan has at an address.
     pub(super) fn planned(&self, address: &str) -> Option<&Instance> {
-        [&self.instances, &self.consumers].into_iter().find_map(|instances| {
-            let index = instances.binary_search_by(|instance| instance.address.as_str().cmp(address)).ok()?;
-            Some(&instances[index])
-        })
+        find(&self.instances, address)
+    }
+
+    /// Returns the instances that a plan's reference may mean, and its attribute. A reference with a computed index names
+    /// a whole resource, and no attribute.
+    pub(super) fn referred_to_by<'r>(&self, reference: &'r str) -> (Vec<&Instance>, &'r str) {
+        let instances_at = |address: &str| {
+            let lists = [&self.instances, &self.consumers].into_iter();
+            Vec::from_iter(lists.flat_map(|list| find(list, address).into_iter().chain(indexed(list, address))))
+        };
+        let whole = instances_at(reference);
+        match reference.rsplit_once('.') {
+            Some((address, attribute)) if whole.is_empty() => (instances_at(address), attribute),
+            _ => (whole, ""),
+        }
     }
 
     /// Returns the instance that a plan has at an address, or else the only instance of the resource with that address.
@@ -388,9 +356,7 @@ impl State {
 
     /// Returns the instances that `count` or `for_each` gives the resource with an address.
     pub(super) fn indexed_instances(&self, address: &str) -> &[Instance] {
-        let start = format!("{address}[");
-        let rest = &self.instances[self.instances.partition_point(|instance| instance.address < start)..];
-        &rest[..rest.partition_point(|instance| instance.address.starts_with(&start))]
+        indexed(&self.instances, address)
     }
 
     /// Returns whether a plan changes a role. If not, its apply ignores an unknown `dynamic` block, and the next plan shows it.
@@ -430,14 +396,17 @@ impl State {
     }
 
     fn objects(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.instances.iter().chain(&self.previous).chain(&self.organization).filter_map(address_and_arn)
+        [&self.instances, &self.previous, &self.organization, &self.consumers]
+            .into_iter()
+            .flatten()
+            .filter_map(address_and_arn)
     }
 
     /// Returns whether two files are different versions of one state or plan.
     pub(in crate::deployed) fn contradicts(&self, other: &Self) -> bool {
-        fn contents(state: &State) -> BTreeMap<&str, &Map<String, Value>> {
-            let instances = state.instances.iter().chain(&state.organization);
-            instances.map(|instance| (instance.address.as_str(), &instance.attributes)).collect()
+        fn contents(state: &State) -> BTreeMap<&str, (&Map<String, Value>, &Property, &Scan)> {
+            let instances = state.instances.iter().chain(&state.organization).chain(&state.consumers);
+            instances.map(|it| (it.address.as_str(), (&it.attributes, &it.fields, &it.scan))).collect()
         }
         self.is_plan == other.is_plan && self.overlaps(other) && contents(self) != contents(other)
     }
@@ -461,15 +430,13 @@ impl State {
             let Some((kind, resource)) = self.count_if_skipped(resource) else {
                 continue;
             };
-            let module = resource.module.map_or_else(String::new, |module| module + ".");
-            let mode = if resource.mode == "data" { "data." } else { "" };
+            let address = resource.address();
 
             // A deposed object has been replaced, and is only waiting to be destroyed.
             for instance in resource.instances.into_iter().flatten().filter(|instance| instance.deposed.is_none()) {
                 let index = instance.index_key.map_or_else(String::new, |key| format!("[{key}]"));
-                let address = format!("{module}{mode}{}.{}{index}", resource.r#type, resource.name);
-                let provider = resource.provider.clone();
-                self.instances.push(Instance { provider, ..instance_of(&address, kind, instance.attributes) });
+                let instance = instance_of(&format!("{address}{index}"), &resource.r#type, kind, instance.attributes);
+                self.instances.push(Instance { provider: resource.provider.clone(), ..instance });
             }
         }
     }
@@ -479,7 +446,7 @@ impl State {
             if let Some((kind, resource)) = self.count_if_skipped(resource)
                 && resource.deposed_key.is_none()
             {
-                self.instances.push(instance_of(&resource.address, kind, resource.values));
+                self.instances.push(instance_of(&resource.address, &resource.r#type, kind, resource.values));
             }
         }
         module.child_modules.into_iter().flatten().for_each(|child| self.add_module(child));
@@ -488,42 +455,50 @@ impl State {
     fn count_if_skipped<T>(&mut self, resource: Kept<T>) -> Option<(Kind, T)> {
         match resource {
             Kept::Relevant(kind, resource) => {
-                self.skipped += usize::from(kind.is_consumer() || kind == Kind::ProvisionerHost);
+                self.skipped += usize::from(matches!(kind, Kind::Consumer | Kind::ProvisionerHost));
                 Some((kind, *resource))
             }
-            Kept::Other { is_data, address } => {
-                // `apply_changes` keeps those that have a provisioner.
-                self.commands.extend(address.filter(|_| self.is_plan).map(|it| escape_for_terminal(&it).into_owned()));
-                self.skipped += usize::from(!is_data);
+            Kept::OtherData(_) => None,
+            Kept::UnknownMode(address) => {
+                self.unknown_modes.insert(escape_for_terminal(&address).into_owned());
                 None
             }
+        }
+    }
+
+    fn add_actions(&mut self, invocations: Vec<ActionInvocation>, configuration: &Configuration) {
+        self.possible_gaps.extend(configuration.index().actions());
+        for ActionInvocation { address, r#type } in invocations {
+            let list = if unread::is_harmless_action(&r#type) { &mut self.possible_gaps } else { &mut self.actions };
+            list.insert(escape_for_terminal(&address).into_owned());
         }
     }
 
     /// Replaces the instances with those that exist after a plan's changes.
     fn apply_changes(&mut self, changes: Vec<Kept<ResourceChange>>, configuration: &Configuration) {
         let mut configured = configuration.index();
-        let planned = changes.iter().filter_map(|change| match change {
-            Kept::Relevant(_, change) => change.address(),
-            Kept::Other { address, .. } => address.as_deref(),
-        });
-        for address in planned {
-            configured.note_uses_by(address);
-            self.commands.insert(escape_for_terminal(address).into_owned());
+        for change in &changes {
+            match change {
+                Kept::Relevant(_, change) if change.change.actions == ["delete"] => {}
+                Kept::Relevant(_, change) => configured.note_uses_by(&change.address),
+                Kept::OtherData(address) | Kept::UnknownMode(address) => configured.note_uses_by(address),
+            }
         }
 
         let mut instances = BTreeMap::from_iter(self.instances.drain(..).map(|it| (it.address.clone(), it)));
         for change in changes {
             // A data source has a change only if it is read late.
+            self.has_late_reads |= matches!(change, Kept::OtherData(_));
             let Kept::Relevant(kind, change) = change else {
-                self.has_late_reads |= matches!(change, Kept::Other { is_data: true, .. });
+                self.count_if_skipped(change);
                 continue;
             };
-            let ResourceChange { address, deposed, change: Change { actions, before, after, after_unknown }, .. } =
-                *change;
+            let ResourceChange { address, r#type, deposed, change, .. } = *change;
+            let Change { actions, before, mut after, after_unknown } = change;
             let does = |action: &str| actions.iter().any(|other| other == action);
             if kind == Kind::PolicyDocument {
-                let document = does("read").then(|| LateDocument::new(&after.0.into(), &after_unknown.0.into()));
+                let document =
+                    does("read").then(|| LateDocument::new(&after.values.into(), &after_unknown.values.into()));
                 self.late_documents.extend(document.map(|it| (escape_for_terminal(&address).into_owned(), it)));
                 continue;
             }
@@ -533,17 +508,19 @@ impl State {
                 continue;
             }
 
-            if does("delete") || does("update") {
-                self.previous.push(instance_of(&address, kind, before));
+            if does("delete") || (does("update") && kind != Kind::Consumer) {
+                self.previous.push(instance_of(&address, &r#type, kind, before));
             }
-            let mut instance = instance_of(&address, kind, after);
+            let unknown_paths = std::mem::take(&mut after.unknown_paths);
+            let mut instance = instance_of(&address, &r#type, kind, after);
             if actions == ["delete"] {
                 instances.remove(&instance.address);
                 continue;
             }
             instance.is_new = does("create");
             instance.is_changed = does("create") || does("update");
-            configured.note_unknown_values(&mut instance, &after_unknown.0);
+            configured.note_unknown_values(&mut instance, &after_unknown.values);
+            configured.note_origins(&mut instance, &unknown_paths);
             instances.insert(instance.address.clone(), instance);
         }
 
@@ -587,29 +564,39 @@ fn address_and_arn(instance: &Instance) -> Option<(&str, &str)> {
     Some((instance.address.as_str(), arn))
 }
 
-fn instance_of(address: &str, kind: Kind, attributes: Attributes) -> Instance {
+/// Returns the instance at an address, from a sorted list.
+fn find<'i>(instances: &'i [Instance], address: &str) -> Option<&'i Instance> {
+    let index = instances.binary_search_by(|instance| instance.address.as_str().cmp(address)).ok()?;
+    Some(&instances[index])
+}
+
+/// Returns the instances that `count` or `for_each` gives the resource with an address, from a sorted list.
+fn indexed<'i>(instances: &'i [Instance], address: &str) -> &'i [Instance] {
+    let start = format!("{address}[");
+    let rest = &instances[instances.partition_point(|instance| instance.address < start)..];
+    &rest[..rest.partition_point(|instance| instance.address.starts_with(&start))]
+}
+
+fn instance_of(address: &str, resource_type: &str, kind: Kind, attributes: Attributes) -> Instance {
     Instance {
         address: escape_for_terminal(address).into_owned(),
+        resource_type: escape_for_terminal(resource_type).into_owned(),
+        is_data: kind == Kind::Data,
         kind,
-        provider: None,
-        attributes: attributes.0,
-        unknown: BTreeSet::new(),
-        links: Vec::new(),
-        shares_other_services: false,
-        is_new: false,
-        is_changed: false,
+        attributes: attributes.values,
+        fields: attributes.fields,
+        scan: attributes.scan,
+        ..Instance::default()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::configuration::without_indexes;
-    use super::*;
 
-    /// Catches an attribute that the binary search misses, and a quoted index that is taken for part of a name.
+    /// Catches a quoted index that is taken for part of a name.
     #[test]
-    fn attributes_and_addresses_are_found() {
-        assert!(ATTRIBUTES.is_sorted());
+    fn indexes_are_removed_from_addresses() {
         assert_eq!(without_indexes(r#"module.m["a\"].b"].aws_kms_key.k[0]"#), "module.m.aws_kms_key.k");
     }
 }

@@ -1,14 +1,17 @@
 //! Defines an *instance*, which is one object of a Terraform resource, and the types of resource that Keyrum reads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Not;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::consumers::{Property, Scan};
 use crate::holders::HolderKind;
 use crate::unread::Rule;
 
 /// What a resource is to Keyrum.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Kind {
     Key {
         is_replica: bool,
@@ -35,10 +38,9 @@ pub(super) enum Kind {
     Data,
     /// The data source `aws_iam_policy_document`.
     PolicyDocument,
-    Secret,
-    Bucket,
-    BucketEncryption,
-    BucketReplication,
+    /// Any other managed resource, which is read only for the keys that it names.
+    #[default]
+    Consumer,
     /// A resource that does nothing itself, and usually exists for its provisioners.
     ProvisionerHost,
     /// `aws_organizations_policy`, which may also be about tags or backups.
@@ -58,7 +60,7 @@ pub(super) enum OrganizationPart {
 }
 
 impl Kind {
-    /// Returns the kind of a resource type, or `None` if it cannot matter.
+    /// Returns the kind of a resource type, or `None` for a data source that cannot matter.
     pub(super) fn of(name: &str, is_data: bool) -> Option<Self> {
         if is_data {
             return match name {
@@ -81,10 +83,6 @@ impl Kind {
             "aws_iam_policy_attachment" => Self::Attachments,
             "aws_iam_group_membership" => Self::GroupMembers,
             "aws_iam_user_group_membership" => Self::UserGroups,
-            "aws_secretsmanager_secret" => Self::Secret,
-            "aws_s3_bucket" => Self::Bucket,
-            "aws_s3_bucket_server_side_encryption_configuration" => Self::BucketEncryption,
-            "aws_s3_bucket_replication_configuration" => Self::BucketReplication,
             "null_resource" | "terraform_data" => Self::ProvisionerHost,
             "aws_organizations_policy" => Self::ControlPolicy,
             "aws_organizations_organization" => Self::Organization(OrganizationPart::Organization),
@@ -93,13 +91,8 @@ impl Kind {
             "aws_organizations_policy_attachment" => Self::Organization(OrganizationPart::Attachment),
             _ if let Some(rule) = Rule::of(name) => Self::Unread(rule),
             _ if let Some(kind) = name.strip_prefix("aws_iam_").and_then(Self::of_holder) => kind,
-            _ => Self::Unread(Rule::of_new_type(name)?),
+            _ => Rule::of_new_type(name).map_or(Self::Consumer, Self::Unread),
         })
-    }
-
-    /// Returns whether the resource is read only for the keys that it names.
-    pub(super) fn is_consumer(self) -> bool {
-        matches!(self, Self::Secret | Self::Bucket | Self::BucketEncryption | Self::BucketReplication)
     }
 
     /// Returns the kind of a type such as `role` or `role_policy`.
@@ -118,26 +111,48 @@ impl Kind {
 }
 
 /// One object of a resource, such as `aws_kms_alias.app["eu"]`.
-#[derive(Clone)]
+///
+/// Stored: a reduced file has this form.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Instance {
     pub(super) address: String,
+    #[serde(rename = "type")]
+    pub(super) resource_type: String,
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(super) is_data: bool,
+    /// It follows from the two fields above.
+    #[serde(skip)]
     pub(super) kind: Kind,
     /// The provider configuration, which has one account and a default Region. `show -json` of a state omits it.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) provider: Option<String>,
+    #[serde(skip_serializing_if = "Map::is_empty")]
     pub(super) attributes: Map<String, Value>,
-    /// The paths of the values that a plan does not know, such as `policy` or `tags.team`.
+    /// A consumer's values at the paths of its shape.
+    #[serde(skip_serializing_if = "Property::is_empty")]
+    pub(super) fields: Property,
+    /// The keys that a consumer's other values may name.
+    #[serde(skip_serializing_if = "Scan::is_empty")]
+    pub(super) scan: Scan,
+    /// The paths of the attributes that a plan does not know, such as `policy` or `tags.team`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) unknown: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) links: Vec<Link>,
     /// Whether the unknown ARNs in a share of AWS RAM are all those of other services' resources, such as new subnets.
+    #[serde(skip_serializing_if = "Not::not")]
     pub(super) shares_other_services: bool,
     /// Whether a plan creates the object.
+    #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_new: bool,
     /// Whether a plan creates or updates the object.
+    #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_changed: bool,
 }
 
 /// An unknown value of a plan that refers to one attribute of one instance.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Link {
     /// The value's entry in [`Instance::unknown`].
     pub(super) path: String,
@@ -152,11 +167,6 @@ impl Instance {
     /// Returns whether a plan does not know a value, wholly or in part.
     pub(super) fn is_unknown(&self, path: &str) -> bool {
         self.unknown.iter().filter_map(|it| it.strip_prefix(path)).any(|rest| rest.is_empty() || rest.starts_with('.'))
-    }
-
-    /// Returns the name of the bucket that the resource is or configures. The address stands for an unknown name.
-    pub(super) fn bucket_name(&self) -> &str {
-        self.text("bucket").unwrap_or(&self.address)
     }
 
     pub(super) fn get(&self, name: &str) -> &Value {

@@ -10,8 +10,8 @@ use keyrum_control::failover::{GapKind, Note, Origin as PolicyOrigin, UnknownVal
 use keyrum_state::KeyRef;
 use keyrum_types::{KeySpec, KeyUsage, Origin, RotationDays};
 
+use super::attributes::MATERIAL;
 use super::context::{Context, only};
-use super::document::MATERIAL;
 use super::instance::{Instance, Kind};
 use super::outlook::generated_id;
 use crate::deployed::inventory::{Inventory, Key, KeyPlace, SummarizedGap, missing_key, parse_key_id};

@@ -30,8 +30,8 @@ impl Context<'_> {
                 let open = instance.links.iter().filter(|link| instance.is_unknown(&link.path));
                 Vec::from_iter(open.filter_map(|link| Some((link.clone(), self.value_of(link, &plan, inventory)?))))
             };
-            let values = Vec::from_iter(plan.instances.iter().chain(&plan.consumers).map(values_of));
-            for (instance, values) in plan.instances.iter_mut().chain(&mut plan.consumers).zip(values) {
+            let values = Vec::from_iter(plan.instances.iter().map(values_of));
+            for (instance, values) in plan.instances.iter_mut().zip(values) {
                 values.into_iter().for_each(|(link, value)| fill_in(instance, &link, value));
             }
         }
@@ -106,9 +106,6 @@ impl Context<'_> {
                 let place = self.planned_place(target, inventory)?;
                 Some(if attribute == "arn" { place.arn() } else { place.key.id.to_string() })
             }
-            (Kind::Bucket, "bucket" | "rule.destination.bucket", "arn" | "id" | "bucket") => {
-                Some(target.bucket_name().to_owned())
-            }
             _ => None,
         }
     }
@@ -124,6 +121,14 @@ impl Context<'_> {
 
         let id_of = |key| Some(self.planned_place(key, inventory)?.key.id);
         only(keys.iter().map(id_of).collect::<Option<BTreeSet<_>>>()?)
+    }
+
+    /// Returns where a key or a replica is or will be, unless it is not loaded.
+    pub(super) fn loaded_place(&self, key: &Instance, inventory: &Inventory) -> Option<KeyPlace> {
+        if self.state.excluded_keys.contains_key(&key.address) {
+            return None;
+        }
+        self.planned_place(key, inventory)
     }
 
     /// Returns where a key or a replica will be, if the plan shows that.

@@ -6,6 +6,7 @@
 //! Source: the AWS provider's documentation of that data source.
 
 use keyrum_authz::{RawPolicy, one_or_many};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::deployed::repair::{may_be_of, policy_concerns_kms};
@@ -15,7 +16,7 @@ const SOURCES: [&str; 2] = ["source_json", "source_policy_documents"];
 const OVERRIDES: [&str; 2] = ["override_policy_documents", "override_json"];
 
 /// A late policy document.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct LateDocument {
     /// The JSON, or `None` if an unknown value may decide a KMS request.
     pub(super) text: Option<String>,

@@ -64,10 +64,7 @@ impl Context<'_> {
             | Kind::ServiceLinkedRole
             | Kind::Data
             | Kind::PolicyDocument
-            | Kind::Secret
-            | Kind::Bucket
-            | Kind::BucketEncryption
-            | Kind::BucketReplication
+            | Kind::Consumer
             | Kind::ProvisionerHost
             | Kind::ControlPolicy
             | Kind::Organization(_)

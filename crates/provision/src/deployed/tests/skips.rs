@@ -305,3 +305,21 @@ fn any_file_can_make_a_custom_resource_a_gap() {
         check(&[template.to_string(), other_file], &["skipped It", gap]);
     }
 }
+
+/// Catches an action or a resource of a new mode that is skipped silently, and a gap for one that only reads.
+#[test]
+fn actions_and_unknown_modes_are_gaps() {
+    let with = |member: &str, entry: Value| {
+        [json!({ "format_version": "1.2", "planned_values": shown_values(&keys()), member: [entry] }).to_string()]
+    };
+    let action = |kind: &str| with("action_invocations", json!({ "address": format!("action.{kind}.a"), "type": kind }));
+    check(&action("aws_lambda_invoke"), &["{gap:{name:action.aws_lambda_invoke.a,"]);
+    check(&action("aws_cloudfront_create_invalidation"), &["!{gap", "possible-gap:{name:action."]);
+
+    let of_mode = |mode: &str| {
+        let change = json!({ "actions": ["open"] });
+        with("resource_changes", json!({ "address": "it", "mode": mode, "type": "aws_kms_secrets", "change": change }))
+    };
+    check(&of_mode("ephemeral"), &["!{gap"]);
+    check(&of_mode("future"), &["it: Keyrum does not know the mode"]);
+}

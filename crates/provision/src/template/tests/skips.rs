@@ -110,9 +110,6 @@ fn unknown_and_undeployable_resources_are_gaps() {
             "{{Type: AWS::Serverless::Function, Properties: {{{role} Policies: [KMSDecryptPolicy: {{KeyId: a}}]}}}}"
         )
     };
-    let bucket = |replication: &str| {
-        format!("{{Type: AWS::S3::Bucket, Properties: {{ReplicationConfiguration: {replication}}}}}")
-    };
     for (resource, is_gap) in [
         ("{Type: AWS:IAM::Policy, Condition: Unknown}".to_owned(), true),
         ("{Type: AWS:IAM::Policy, Condition: IsProd}".to_owned(), false),
@@ -120,10 +117,6 @@ fn unknown_and_undeployable_resources_are_gaps() {
         (sam("Role: !If [Unknown, a, !Ref AWS::NoValue],"), true),
         (sam("Role: !If [Unknown, a, b],"), false),
         (sam("") + "\n  ItRole: {Type: AWS::SQS::Queue}", true),
-        (bucket("!If [Unknown, {Rules: []}, !Ref AWS::NoValue]"), true),
-        (bucket("{Rules: [!If [Unknown, {}, {}]]}"), true),
-        (bucket("{Rules: [{Status: Enabled, Destination: {Bucket: !Ref Required}}]}"), false),
-        ("{Type: AWS::SecretsManager::Secret, Properties: {ReplicaRegions: {'Fn::Transform': a}}}".to_owned(), true),
     ] {
         let start = with_key("").replace("Conditions: {", "Conditions: {Unknown: !Equals [!Ref Required, x], ");
         let transform = if resource.contains("Serverless") { "Transform: AWS::Serverless-2016-10-31" } else { "" };
@@ -143,5 +136,29 @@ fn missing_lookups_are_a_gap() {
         std::fs::write(dir.path().join("manifest.json"), manifest).unwrap();
         let text = describe(dir.path(), None, &[]);
         assert_eq!(text.contains("dummy values"), is_gap, "{text}");
+    }
+}
+
+/// Catches a property or type that stops a load because AWS has just added it, one that is ignored silently, and a
+/// misspelled one that loads.
+#[test]
+fn new_names_are_gaps_and_near_misses_are_errors() {
+    let with = |resource: &str| format!("Transform: AWS::Serverless-2016-10-31\n{}\n  It: {resource}", with_key(""));
+    let role = |property: &str| with("").replace("\n  It: ", &function("Fn", property));
+    let upgrade = "check its spelling, or upgrade Keyrum";
+
+    check(&with_key("QuantumSafe: !GetAZs ''"), &[], &[upgrade, "{gap:{name:Key,kind:key-settings,keys:["]);
+    check(&role("MaxIdleSessionDuration: 1"), &[], &[upgrade, "principal:arn:aws:iam::111122223333:role/app-FnAccess"]);
+    check(&with("{Type: AWS::Serverless::Function, Properties: {Turbo: 1}}"), &[], &[upgrade, "{gap:{name:ItRole,"]);
+    check(&with("{Type: AWS::IAM::WorkloadIdentityProvider}"), &[], &[upgrade, "{gap:{name:It,kind:permissions"]);
+    check(&with("{Type: AWS::KMS::Grant}"), &[], &[upgrade, "{gap:{name:It,kind:key,"]);
+    assert_gap(&with("{Type: AWS::KMS::Grant, Condition: IsProd}"), false);
+    assert_gap(&role("MaxSigninSessionDuration: 3600"), false);
+
+    for name in ["Policy", "keypolicy", "MultiRegoin", "DeletionPolicy"] {
+        check(&with_key(&format!("{name}: a")), &[], &["is unknown here"]);
+    }
+    for kind in ["AWS::Kms::Key", "AWS::KMS::Keys", "AWS::IAM::InstanceProfiles"] {
+        check(&with(&format!("{{Type: {kind}}}")), &[], &["not a resource type that Keyrum knows"]);
     }
 }
