@@ -65,6 +65,13 @@ pub(crate) struct Use {
     pub(crate) decisions: Vec<Decision>,
 }
 
+impl Use {
+    /// Returns whether this is a cryptographic request that the lost Region is known to allow.
+    pub(crate) fn is_cryptographic(&self) -> bool {
+        !self.is_catch_all && !(self.operations & Operations::cryptographic()).is_empty()
+    }
+}
+
 /// One principal's access to a key in the lost Region, and in the surviving ones.
 pub(crate) struct Comparison<'s> {
     pub(crate) lost: Side<'s>,

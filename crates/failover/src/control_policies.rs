@@ -16,8 +16,8 @@ use keyrum_types::AccountId;
 
 use crate::interner::Interner;
 use crate::notes::{Gap, GapKind};
+use crate::place::Place;
 use crate::regional_key::RegionalKey;
-use crate::report::Place;
 use crate::rule::{Layer, Rule};
 use crate::site::Site;
 
@@ -86,6 +86,12 @@ pub(crate) fn lift_accepted_allow_lists(state: &mut State, selectors: &[String])
     state.suppose_identity(Identity::Organization(lifted));
 }
 
+/// Returns whether a control policy can stop an operation that the check examines.
+pub fn restricts_examined_operations(policy: &Policy) -> bool {
+    let mut denies = policy.statements().iter().filter(|statement| statement.is_deny());
+    policy.restricts_key_use() || denies.any(|deny| deny.covers_action("kms:describekey"))
+}
+
 /// Returns a gap for each control policy that may deny more in AWS than it does here.
 pub(crate) fn gaps(sites: &[Site<'_>]) -> Vec<Gap> {
     let Some(organization) = sites.iter().find_map(|site| site.state.organization()) else {
@@ -100,7 +106,7 @@ pub(crate) fn gaps(sites: &[Site<'_>]) -> Vec<Gap> {
     let mut gaps = Vec::new();
     for (number, policy) in organization.policies.iter().enumerate() {
         let is_attached = organization.targets_of(number).next().is_some();
-        let Some(parsed) = policy.parsed().filter(|parsed| is_attached && parsed.restricts_key_use()) else {
+        let Some(parsed) = policy.parsed().filter(|parsed| is_attached && restricts_examined_operations(parsed)) else {
             continue;
         };
         let why = match unplaced {

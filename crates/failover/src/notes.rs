@@ -19,6 +19,12 @@ const ENTRY_PREFIX: &str = "note:";
 /// The reason of the gap of a plan whose policies may differ after its apply.
 pub const PREDICTED_POLICIES: &str = "the plan does not show what functions or dynamic blocks add to its policies";
 
+/// The name of the gap of a key none of whose users is loaded. The check finds it, and no note stores it.
+pub(crate) const UNSEEN_USERS: &str = "unseen-users";
+
+/// The name by which `--accept-gap` accepts that no single Region serves a user.
+pub(crate) const SPLIT_REGIONS: &str = "split-regions";
+
 /// One fact about the loaded files.
 ///
 /// Stored: the JSON names are the format.

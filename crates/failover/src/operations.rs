@@ -1,6 +1,7 @@
 //! Defines the sets of KMS operations with which the failover check works, such as those that one statement allows.
 
 use std::ops::{BitAnd, BitOrAssign, Sub};
+use std::sync::LazyLock;
 
 use keyrum_types::GrantOperation;
 
@@ -14,7 +15,8 @@ const _: () = assert!(GrantOperation::ALL.len() <= u32::BITS as usize);
 impl Operations {
     /// Returns the cryptographic actions, and GetPublicKey.
     pub(crate) fn key_uses() -> Self {
-        keyrum_authz::key_uses().collect()
+        static KEY_USES: LazyLock<Operations> = LazyLock::new(|| keyrum_authz::key_uses().collect());
+        *KEY_USES
     }
 
     /// Returns the actions that make a principal a user of a key. They omit GetPublicKey, which `kms:Get*` gives to

@@ -10,6 +10,7 @@ use keyrum_authz::ControlKind;
 use keyrum_state::State;
 use keyrum_types::AccountId;
 
+use crate::control_policies::restricts_examined_operations;
 use crate::notes::{Gap, GapKind};
 
 /// Returns a gap for each such account, if a control policy could stop one of its requests.
@@ -18,7 +19,7 @@ pub(crate) fn gaps(states: &[State]) -> Vec<Gap> {
         return Vec::new();
     };
     let attached = organization.attachments.values().flatten().filter_map(|number| organization.policies.get(*number));
-    let restricting = attached.filter(|policy| policy.parsed().is_some_and(|parsed| parsed.restricts_key_use()));
+    let restricting = attached.filter(|policy| policy.parsed().is_some_and(restricts_examined_operations));
     let kinds = Vec::from_iter(restricting.map(|policy| policy.kind));
 
     // The IDs of the keys that each account's policies can affect. Empty stands for any key.

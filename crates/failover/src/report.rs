@@ -3,13 +3,19 @@
 //!
 //! A [`Report`] has one [`Outage`] per lost Region, with a [`KeyResult`] for each key and a [`Finding`] for each cause.
 
+use std::collections::BTreeSet;
+
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
 use crate::copy_result::CopyResult;
 use crate::kind::Kind;
 use crate::notes::Source;
+use crate::place::Place;
+use crate::principal_set::PrincipalSet;
 use crate::probe::Probe;
+use crate::provenance::Provenance;
+use crate::report_lists::{Accepted, Judged, NotSeen};
 use crate::text::Names;
 
 /// The result of a check.
@@ -28,11 +34,44 @@ pub struct Report {
     pub deferred: Vec<String>,
     /// Facts that are not findings.
     pub notes: Vec<String>,
+    /// Each verdict, with the principals whose requests it covers.
+    #[serde(default)]
+    pub judged: Vec<Judged>,
+    /// What the user has accepted, and why.
+    #[serde(default)]
+    pub accepted: Vec<Accepted>,
+    /// What the verdicts do not cover.
+    #[serde(default)]
+    pub not_seen: Vec<NotSeen>,
+    /// When the check ran, and what it read.
+    pub provenance: Option<Provenance>,
     /// The report as the command prints it.
     pub text: String,
 }
 
 impl Report {
+    /// Removes the Regions that are not `named` and have no result. A cluster that is started only to check some files
+    /// also has the default Regions, which are no part of the deployment.
+    pub fn omit_unnamed_regions(&mut self, named: &BTreeSet<&Region>) {
+        let has_result = |outage: &Outage| {
+            !(outage.keys.is_empty()
+                && outage.copies.is_empty()
+                && outage.findings.is_empty()
+                && outage.warnings.is_empty())
+        };
+        let is_kept = |outage: &Outage| named.contains(&outage.lost) || has_result(outage);
+        // A report without any outage would say nothing.
+        if self.outages.iter().any(is_kept) {
+            self.outages.retain(is_kept);
+        }
+
+        let copies = self.outages.iter().flat_map(|outage| &outage.copies);
+        let ends = copies.flat_map(|copy| [&copy.source.region, &copy.target.region]).flatten();
+        let reported = BTreeSet::from_iter(self.outages.iter().map(|outage| &outage.lost).chain(ends));
+        self.regions.retain(|region| named.contains(region) || reported.contains(region));
+        self.conclude();
+    }
+
     /// Returns all findings and warnings. Call [`conclude`](Self::conclude) after changing one.
     pub fn findings_mut(&mut self) -> impl Iterator<Item = &mut Finding> {
         self.outages.iter_mut().flat_map(|outage| outage.findings.iter_mut().chain(&mut outage.warnings))
@@ -103,10 +142,16 @@ pub struct KeyResult {
     /// The users that the summary of an ok key names.
     #[serde(skip)]
     pub(crate) users: Names,
+    /// Whether copies of its data take the place of a replica.
+    #[serde(skip)]
+    pub(crate) is_copied: bool,
     /// The Regions in which all uses work. An ok key has none if its uses need different Regions.
     pub survivors: Vec<Region>,
     /// Indexes into [`Outage::findings`].
     pub findings: Vec<usize>,
+    /// The principals that can use the key before the outage.
+    #[serde(skip)]
+    pub(crate) principals: PrincipalSet,
 }
 
 /// One cause, with everything that it affects.
@@ -146,7 +191,7 @@ pub struct Finding {
     pub place: Option<Place>,
     /// The template line of `place`, if the check has loaded the template.
     pub source: Option<Source>,
-    /// A few requests that fail in `region`.
+    /// A few requests that fail in `region`. For [`Cause::SplitRegions`], requests that no Region serves together.
     pub examples: Vec<Example>,
 }
 
@@ -159,6 +204,8 @@ pub struct Finding {
 pub enum Cause {
     /// No surviving Region has the key.
     NoReplica,
+    /// Data has no copy in a surviving Region, or its service cannot make or keep that copy.
+    NotCopied,
     /// The surviving key's state does not allow its use.
     KeyState,
     /// The surviving key lacks a version of the key material.
@@ -191,6 +238,8 @@ pub enum Cause {
     UnknownKey,
     /// The key's material has never been imported, so its uses are unknown.
     NotImported,
+    /// The result depends on a consumer or a copy of data that the files or AWS's guides do not settle.
+    UnverifiedCopy,
     /// The result depends on an unreachable Region.
     Unreachable,
 }
@@ -204,23 +253,6 @@ impl Cause {
     /// Returns whether the cause lies in permissions, and so concerns only some principals.
     pub(crate) fn is_about_access(self) -> bool {
         (Self::IdentityPolicy..=Self::UnknownPolicy).contains(&self)
-    }
-}
-
-/// A resource, or a statement of one of its policies.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
-    /// The ARN of a key, alias, user, role, group, managed policy or control policy.
-    pub arn: String,
-    /// The name of an inline policy.
-    pub policy: Option<String>,
-    /// The statement's position, from 1.
-    pub statement: Option<usize>,
-}
-
-impl Place {
-    pub(crate) fn of(arn: &str) -> Self {
-        Self { arn: arn.to_owned(), policy: None, statement: None }
     }
 }
 

@@ -13,15 +13,15 @@ use keyrum_state::{Key, KeyRef};
 use keyrum_types::{GrantOperation, PrincipalError, PrincipalName, Region, alias_arn, key_arn, similar_names};
 use serde::{Deserialize, Serialize};
 
-use crate::key_check::evidence::UNSEEN_USERS;
-use crate::notes::{Gap, GapKind, UnknownValue};
+use crate::acceptances::Acceptances;
+use crate::flag::Flag;
+use crate::notes::{Gap, GapKind, SPLIT_REGIONS, UNSEEN_USERS, UnknownValue};
 use crate::operations::Operations;
 use crate::policy_names;
 use crate::recorded::RecordedCalls;
 use crate::regional_key::RegionalKey;
 use crate::report::{Outage, Status, Unreachable};
 use crate::site::{Site, UNNAMED_ROLE, root_of_unnamed_role};
-use crate::split_regions::SPLIT_REGIONS;
 use crate::text::list;
 
 /// The names that `--accept-gap` accepts for any deployment.
@@ -56,6 +56,12 @@ pub struct Request {
     pub standby: BTreeMap<String, String>,
     /// Where the clients are. By default, where the cluster's own client context puts them.
     pub client_context: Vec<ClientCondition>,
+    /// The reasons for accepting selectors. A selector with a reason may match nothing.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub reasons: BTreeMap<Flag, BTreeMap<String, String>>,
+    /// Whether to ignore the table `[failover]` of the project file with which the cluster was started.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_project: bool,
 }
 
 /// The reason why nothing was checked.
@@ -107,6 +113,11 @@ impl Request {
 
     /// Rejects a check that would pass only because it has looked at nothing.
     pub(crate) fn require_results(&self, outages: &[Outage]) -> Result<(), CheckError> {
+        let copies = outages.iter().flat_map(|outage| &outage.copies);
+        if copies.flat_map(|copy| [&copy.source, &copy.target]).any(|end| end.key_arn.is_some()) {
+            return Ok(());
+        }
+
         let keys = Vec::from_iter(outages.iter().flat_map(|outage| &outage.keys));
         let all_unused = keys.iter().all(|key| key.status == Status::Unused);
         let regions = list(outages.iter().map(|outage| &outage.lost));
@@ -145,9 +156,9 @@ pub(crate) struct Selection {
     accepted_gaps: BTreeSet<String>,
     /// All selectors of `--accept-gap`.
     pub(crate) gap_selectors: Vec<String>,
-    /// Those that match a resource or a policy, but no gap.
-    pub(crate) closed_gaps: Vec<String>,
-    defers_unknown: bool,
+    /// What each accepting selector matches, and why.
+    pub(crate) acceptances: Acceptances,
+    pub(crate) defers_unknown: bool,
     /// The aliases that `--accept-key` matches, but whose keys the plan does not know.
     accepted_targets: BTreeSet<String>,
     /// The standby role of each role that has one.
@@ -208,10 +219,16 @@ impl Selection {
             result => result,
         };
         let policies = std::cell::LazyCell::new(|| policy_names::all(sites, &selectable));
-        let (accepted_gaps, closed_gaps) = select_gaps(&request.accept_gaps, gaps, |selector| {
+        let matches_resource = |selector: &str| {
             resources.iter().any(|name| matches_wildcards(selector, name))
                 || policies.iter().any(|name| matches_wildcards(selector, name))
-        })?;
+        };
+
+        let mut acceptances = Acceptances::default();
+        let own_name = |name: &String| vec![name.clone()];
+        let gap_names = |selector: &str| select_gaps(selector, gaps, matches_resource);
+        let aliases = |selector: &str| select_aliases(selector, sites, gaps);
+        let accepted_gaps = acceptances.select(request, Flag::Gap, gap_names, own_name)?;
 
         let operations = Operations::from_iter(select_all(&request.operations, select_operations)?);
         let broad = Vec::from_iter(request.principals.iter().filter(|selector| !selector.ends_with("root")).cloned());
@@ -221,13 +238,13 @@ impl Selection {
             principals: select_all(&request.principals, principals)?,
             broad_principals: select_all(&broad, principals)?,
             operations: if operations.is_empty() { Operations::examined() } else { operations },
-            accepted_keys: select_all(&request.accept_keys, or_planned_key)?,
+            accepted_keys: acceptances.select(request, Flag::Key, or_planned_key, |key| key_names(*key, sites))?,
             accepted_targets: request.accept_keys.iter().flat_map(|selector| planned_aliases(selector, gaps)).collect(),
-            accepted_aliases: select_all(&request.accept_aliases, |selector| select_aliases(selector, sites, gaps))?,
-            accepted_principals: select_all(&request.accept_principals, principals)?,
+            accepted_aliases: acceptances.select(request, Flag::Alias, aliases, own_name)?,
+            accepted_principals: acceptances.select(request, Flag::Principal, principals, own_name)?,
             accepted_gaps,
             gap_selectors: request.accept_gaps.clone(),
-            closed_gaps,
+            acceptances,
             defers_unknown: request.defer_unknown,
             standby,
             has_direction: request.lose.is_some(),
@@ -246,7 +263,11 @@ impl Selection {
     }
 
     pub(crate) fn includes_key(&self, key: &Key) -> bool {
-        self.includes_all_keys() || self.keys.contains(&key.reference())
+        self.includes_reference(key.reference())
+    }
+
+    pub(crate) fn includes_reference(&self, key: KeyRef) -> bool {
+        self.includes_all_keys() || self.keys.contains(&key)
     }
 
     pub(crate) fn includes_all_principals(&self) -> bool {
@@ -287,6 +308,15 @@ impl Selection {
     /// would also accept every policy that is added later.
     pub(crate) fn accepts_name(&self, name: &str) -> bool {
         self.gap_selectors.iter().any(|selector| selector == name)
+    }
+
+    /// Returns whether `--accept-gap` accepts a finding about a consumer or a copy. One that breaks needs the exact name.
+    pub(crate) fn accepts_consumer(&self, name: &str, breaks: bool) -> bool {
+        self.accepts_name(name) || (!breaks && self.gap_selectors.iter().any(|it| matches_wildcards(it, name)))
+    }
+
+    pub(crate) fn accepts_unseen_users(&self) -> bool {
+        self.gap_selectors.iter().any(|selector| matches_wildcards(selector, UNSEEN_USERS))
     }
 
     /// Returns whether a gap is left to a check after the apply.
@@ -421,33 +451,36 @@ fn has_address(site: &Site<'_>, arn: &str, selector: &str) -> bool {
     address.is_some_and(|address| selector.contains('.') && matches_wildcards(selector, address))
 }
 
-/// Returns the names of the gaps that the selectors match, and the selectors that match only a resource.
+/// Returns a key's ID, and its name in each Region.
+fn key_names(key: KeyRef, sites: &[Site<'_>]) -> Vec<String> {
+    let names = sites.iter().filter_map(|site| Some(site.name_of(site.state.key(key)?)));
+    names.chain([key.id.to_string()]).collect()
+}
+
+/// Returns the names of the gaps that a selector matches. There are none if it matches only a resource.
 fn select_gaps(
-    selectors: &[String],
+    selector: &str,
     gaps: &[Gap],
     matches_resource: impl Fn(&str) -> bool,
-) -> Result<(BTreeSet<String>, Vec<String>), CheckError> {
-    let names = BTreeSet::from_iter(gaps.iter().map(|gap| &gap.name));
-    let mut accepted = BTreeSet::new();
-    let mut closed = Vec::new();
-    for selector in selectors {
-        let matched = Vec::from_iter(names.iter().copied().filter(|name| matches_wildcards(selector, name)).cloned());
-        if !matched.is_empty() {
-            accepted.extend(matched);
-        } else if matches_resource(selector) || BUILT_IN_GAPS.iter().any(|name| matches_wildcards(selector, name)) {
-            closed.push(selector.clone());
-        } else {
-            let hint = if let Some(similar) = similar_names(selector, BUILT_IN_GAPS).first() {
-                format!("did you mean {similar}?")
-            } else if names.is_empty() {
-                "there is none to accept, and no policy has that name".to_owned()
-            } else {
-                format!("there are {}", list(names))
-            };
-            return Err(invalid(format!("{selector:?} matches no gap; {hint}")));
-        }
+) -> Result<Vec<String>, CheckError> {
+    if BUILT_IN_GAPS.contains(&selector) {
+        return Ok(vec![selector.to_owned()]);
     }
-    Ok((accepted, closed))
+
+    let names = BTreeSet::from_iter(gaps.iter().map(|gap| &gap.name));
+    let matched = Vec::from_iter(names.iter().copied().filter(|name| matches_wildcards(selector, name)).cloned());
+    if !matched.is_empty() || matches_wildcards(selector, UNSEEN_USERS) || matches_resource(selector) {
+        return Ok(matched);
+    }
+
+    let hint = if let Some(similar) = similar_names(selector, BUILT_IN_GAPS).first() {
+        format!("did you mean {similar}?")
+    } else if names.is_empty() {
+        "there is none to accept, and no policy has that name".to_owned()
+    } else {
+        format!("there are {}", list(names))
+    };
+    Err(invalid(format!("{selector:?} matches no gap; {hint}")))
 }
 
 /// Returns the aliases that a selector matches among those whose keys a plan does not know.

@@ -13,15 +13,14 @@ use std::rc::Rc;
 use keyrum_types::{Region, account_id_of};
 
 use crate::findings::{Diagnosis, Fix, without_key};
-use crate::footnotes::{Flag, Footnotes};
+use crate::flag::Flag;
+use crate::footnotes::Footnotes;
 use crate::kind::Kind;
+use crate::notes::SPLIT_REGIONS;
 use crate::outage_check::OutageCheck;
-use crate::report::{Cause, Finding, Outage, Status};
+use crate::report::{Cause, Example, Finding, Outage, Status};
 use crate::site::{Actor, label};
 use crate::text::{full_list, list};
-
-/// The name by which `--accept-gap` accepts this failure, and no other.
-pub(crate) const SPLIT_REGIONS: &str = "split-regions";
 
 /// Something that a user needs after a failover, with the Regions that offer it.
 pub(crate) struct Need {
@@ -32,15 +31,24 @@ pub(crate) struct Need {
     pub(crate) regions: BTreeSet<Region>,
 }
 
-/// A need, with the further Regions in which it could not be decided.
-struct Entry {
-    need: Need,
-    undecided: BTreeSet<Region>,
+/// A need, with the reasons why it may not count.
+pub(crate) struct Entry {
+    pub(crate) need: Need,
+    /// The further Regions that may offer it.
+    pub(crate) undecided: BTreeSet<Region>,
+    /// The flag and the name with which the user accepts its key or alias.
+    pub(crate) accepted_by: Option<(Flag, String)>,
+    /// A request that has this need, in the lost Region.
+    pub(crate) example: Option<Example>,
 }
 
 impl Entry {
+    fn works_in(&self, region: &Region) -> bool {
+        self.need.regions.contains(region)
+    }
+
     fn may_work_in(&self, region: &Region) -> bool {
-        self.need.regions.contains(region) || self.undecided.contains(region)
+        self.works_in(region) || self.undecided.contains(region)
     }
 }
 
@@ -71,21 +79,17 @@ impl Needs {
 
     /// Records a need of some users. One that no Region offers is ignored, because it has a finding of its own.
     pub(crate) fn add<'a>(&self, actors: impl Iterator<Item = &'a Rc<Actor>>, need: Need) {
-        self.add_undecided(actors, need, BTreeSet::new());
+        self.add_entry(actors, Entry { need, undecided: BTreeSet::new(), accepted_by: None, example: None });
     }
 
-    /// Records a need that some further Regions may offer.
-    pub(crate) fn add_undecided<'a>(
-        &self,
-        actors: impl Iterator<Item = &'a Rc<Actor>>,
-        need: Need,
-        undecided: BTreeSet<Region>,
-    ) {
-        if need.regions.is_empty() || need.regions.len() == self.survivor_count {
+    /// Records a need that may be undecided or accepted.
+    pub(crate) fn add_entry<'a>(&self, actors: impl Iterator<Item = &'a Rc<Actor>>, entry: Entry) {
+        let region_count = entry.need.regions.len();
+        if region_count == 0 || region_count >= self.survivor_count {
             return;
         }
 
-        let entry = Rc::new(Entry { need, undecided });
+        let entry = Rc::new(entry);
         let mut workloads = self.workloads.borrow_mut();
         for actor in actors {
             let is_shared = actor.is_service() || actor.stands_for_account();
@@ -102,6 +106,8 @@ impl Needs {
 struct Split<'n> {
     principals: BTreeSet<&'n String>,
     keys: BTreeSet<&'n String>,
+    /// One user's requests that no Region serves together.
+    examples: Vec<Example>,
 }
 
 /// Adds a finding for the users whose needs share no Region.
@@ -111,11 +117,21 @@ pub(crate) fn examine(check: &OutageCheck<'_>, outage: &mut Outage, notes: &mut 
 
     let mut splits = BTreeMap::<(Status, String), Split<'_>>::new();
     for Workload { actor, entries } in workloads.values() {
-        let is_offered_by = |entry: &Entry, region: &Region| entry.need.regions.contains(region);
-        let Some(likely) = conflict(entries, &regions, is_offered_by) else {
+        let entries = Vec::from_iter(entries.iter().map(|entry| &**entry));
+        if conflict(&entries, &regions, Entry::works_in).is_none() {
+            continue;
+        }
+
+        let (accepted, entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(|it| it.accepted_by.is_some());
+        let Some(likely) = conflict(&entries, &regions, Entry::works_in) else {
+            for entry in accepted {
+                let (flag, name) = entry.accepted_by.as_ref().expect("the entry is accepted");
+                notes.accept(*flag, name);
+                mark_accepted(outage, &entry.need.key_arn.iter().collect(), *flag);
+            }
             continue;
         };
-        let keys = entries.iter().filter_map(|entry| entry.need.key_arn.as_ref());
+        let keys = entries.iter().copied().filter_map(|entry| entry.need.key_arn.as_ref());
 
         if check.selection.accepts_principal(&actor.name) {
             notes.accept(Flag::Principal, &actor.name);
@@ -130,11 +146,15 @@ pub(crate) fn examine(check: &OutageCheck<'_>, outage: &mut Outage, notes: &mut 
 
         // An unreachable Region may offer everything, and a principal that nobody has may need nothing.
         let is_real = check.placeholders.remark(&actor.name).is_none_or(|remark| !remark.is_doubt);
-        let id = match conflict(entries, &regions, Entry::may_work_in) {
+        let (status, Conflict { text, examples }) = match conflict(&entries, &regions, Entry::may_work_in) {
             Some(certain) if is_real && check.unreachable.is_empty() => (Status::Broken, certain),
             _ => (Status::Unchecked, likely),
         };
-        let split = splits.entry(id).or_default();
+        let split = splits.entry((status, text)).or_default();
+        if split.principals.is_empty() {
+            let of_actor = |example: &Example| Example { principal: actor.name.clone(), ..example.clone() };
+            split.examples = examples.into_iter().map(of_actor).collect();
+        }
         split.principals.insert(&actor.name);
         split.keys.extend(keys);
     }
@@ -147,11 +167,22 @@ pub(crate) fn examine(check: &OutageCheck<'_>, outage: &mut Outage, notes: &mut 
     }
 }
 
-/// Words a few needs that rule out every Region between them. Returns `None` if one Region offers all needs.
-fn conflict(entries: &[Rc<Entry>], regions: &[&Region], works_in: impl Fn(&Entry, &Region) -> bool) -> Option<String> {
+/// A few needs that rule out every Region between them.
+struct Conflict<'n> {
+    text: String,
+    /// A request for each need. Empty unless all have one.
+    examples: Vec<&'n Example>,
+}
+
+/// Returns a conflict among some needs, or `None` if one Region offers them all.
+fn conflict<'n>(
+    entries: &[&'n Entry],
+    regions: &[&Region],
+    works_in: impl Fn(&Entry, &Region) -> bool,
+) -> Option<Conflict<'n>> {
     let mut remaining = regions.to_vec();
     let mut narrowing = Vec::new();
-    for entry in entries {
+    for &entry in entries {
         let count_before = remaining.len();
         remaining.retain(|region| works_in(entry, region));
         if remaining.len() < count_before {
@@ -166,7 +197,8 @@ fn conflict(entries: &[Rc<Entry>], regions: &[&Region], works_in: impl Fn(&Entry
         let offering = regions.iter().filter(|region| works_in(entry, region));
         format!("{} works only in {}", entry.need.name, full_list(offering.map(|region| region.as_str())))
     });
-    Some(Vec::from_iter(clauses).join("; "))
+    let examples: Option<Vec<_>> = narrowing.iter().copied().map(|entry| entry.example.as_ref()).collect();
+    Some(Conflict { text: Vec::from_iter(clauses).join("; "), examples: examples.unwrap_or_default() })
 }
 
 /// Marks those of some keys as accepted that would be ok.
@@ -197,6 +229,7 @@ fn finding(status: Status, conflict: &str, split: &Split<'_>) -> Finding {
         status,
         keys: split.keys.iter().copied().cloned().collect(),
         principals,
+        examples: split.examples.clone(),
         resource: Some(SPLIT_REGIONS.to_owned()),
         ..without_key(diagnosis, None).pop().expect("one diagnosis makes one finding")
     }

@@ -7,12 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::text::count;
 
+use crate::copy_result::CopyResult;
 use crate::probe::Probe;
 use crate::report::{Cause, Finding, KeyResult, Outage, Status};
 use crate::text::{LISTED_MAX, list};
 
 /// The most findings of one kind, and the most keys with one status and no findings, that get rows of their own.
 const ALIKE_MAX: usize = 3;
+
+/// The most copies with one status and no findings that get rows of their own.
+const COPIES_MAX: usize = 6;
 
 const MANAGED_PREFIX: &str = "alias/aws/";
 
@@ -27,7 +31,7 @@ type Entry<'a> = (&'a Finding, Option<&'a String>);
 
 impl Outage {
     /// Returns the lines of the table: each finding under the first key that it affects, the warnings, and then the keys
-    /// without findings.
+    /// and the copies without findings.
     pub(crate) fn lines(&self) -> Vec<String> {
         let names = Names::from_iter(self.keys.iter().map(|key| (&key.arn, key.name.as_str())));
         let (managed, mut own): (Vec<_>, Vec<_>) = self.keys.iter().partition(|key| {
@@ -50,6 +54,8 @@ impl Outage {
         rows.extend(grouped_rows(warnings, "warning: ", &names));
         own.retain(|key| key.findings.is_empty());
         rows.extend(own.chunk_by(|one, next| one.status == next.status).flat_map(rows_without_findings));
+        let copies = Vec::from_iter(self.copies.iter().filter(|copy| copy.findings.is_empty()));
+        rows.extend(copies.chunk_by(|one, next| one.status == next.status).flat_map(rows_of_copies));
 
         let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
         rows.iter().map(|(name, text)| format!("{name:width$}  {text}")).collect()
@@ -91,6 +97,21 @@ fn managed_row<'a>(keys: &[&'a KeyResult]) -> Row<'a> {
         "cannot be replicated. Use your own keys, or --accept-key 'alias/aws/*'."
     };
     ("alias/aws/*", format!("{} ({services}) {verdict}", count(keys.len(), "AWS managed key", "AWS managed keys")))
+}
+
+/// Returns the rows of copies that have one status, and no findings.
+fn rows_of_copies<'a>(copies: &[&'a CopyResult]) -> Vec<Row<'a>> {
+    if copies.len() <= COPIES_MAX {
+        return copies.iter().map(|copy| (copy.service.as_str(), format!("{}: {}", copy.name, copy.summary))).collect();
+    }
+
+    let verdict = match copies[0].status {
+        Status::Deferred => "deferred",
+        Status::Accepted => "accepted",
+        _ => "ok",
+    };
+    let names = list(BTreeSet::from_iter(copies.iter().map(|copy| &copy.name)));
+    vec![("...", format!("{} copies of data are {verdict}: {names}", copies.len()))]
 }
 
 /// Returns the rows of keys that have one status.
@@ -139,12 +160,7 @@ impl Finding {
     fn rows<'a>(&'a self, prefix: &str, arn: Option<&String>, names: &Names<'a>) -> Vec<Row<'a>> {
         let prefix = if prefix.is_empty() && self.status == Status::Unchecked { "unchecked: " } else { prefix };
         let mut lines = vec![format!("{prefix}{}", self.problem)];
-        // The causes up to `IdentityMissing` affect every request, so an example would add nothing.
-        let example = self.examples.first().filter(|_| self.cause > Cause::IdentityMissing);
-        lines.extend(example.and_then(|example| example_line(&example.probe)));
-        lines.push(format!("{}{}.", self.reason.trim_end_matches('.'), self.location()));
-        lines.push(self.fix.clone());
-        lines.extend(self.remark.clone());
+        lines.extend(self.explanation());
 
         let mut others =
             Vec::from_iter(self.keys.iter().filter(|other| Some(*other) != arn).filter_map(|other| names.get(other)));
@@ -155,6 +171,17 @@ impl Finding {
 
         let name = arn.and_then(|arn| names.get(arn).copied()).or(self.resource.as_deref()).unwrap_or_default();
         [name].into_iter().chain(std::iter::repeat("")).zip(lines).collect()
+    }
+
+    /// Returns the sentences that follow the problem: an example if one helps, the reason, the fix and the remark.
+    pub fn explanation(&self) -> Vec<String> {
+        // The causes up to `IdentityMissing` affect every request, so an example would add nothing. A split needs several.
+        let example = self.examples.first().filter(|_| self.cause > Cause::SplitRegions);
+        let mut lines = Vec::from_iter(example.and_then(|example| example_line(&example.probe)));
+        lines.push(format!("{}{}.", self.reason.trim_end_matches('.'), self.location()));
+        lines.push(self.fix.clone());
+        lines.extend(self.remark.clone());
+        lines
     }
 
     /// Returns where the cause is written, in parentheses and after a space, or nothing if that is unknown.

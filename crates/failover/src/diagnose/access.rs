@@ -19,9 +19,10 @@ use super::key::wrong_alias;
 use crate::findings::{Diagnosis, Fix};
 use crate::kind::Kind;
 use crate::operations::Operations;
+use crate::place::Place;
 use crate::probe::Probe;
 use crate::regional_values::translate;
-use crate::report::{Cause, Place};
+use crate::report::Cause;
 use crate::rule::{Body, Condition, Layer, Rule, variables_in};
 use crate::side::Side;
 use crate::text::list;
@@ -127,25 +128,8 @@ impl Denial<'_> {
         causes
     }
 
-    /// Returns the principal's layers that need an Allow and have none, if the surviving key names it as `named` says.
     fn lacking_layers(&self, named: PrincipalMatch) -> Vec<Layer> {
-        let survivor = self.survivor;
-        let lacks_allow = |layer| survivor.strongest_allow(layer, self.operation, self.surviving_request).is_none();
-        // Within one account, a key's rule that names the role needs no identity policy, and one that names the caller
-        // directly also bypasses the boundary. Across accounts, both must always allow the request.
-        let needs_identity =
-            survivor.actor.needs_identity_policy() && (survivor.is_cross_account() || named < PrincipalMatch::Role);
-        let needs_boundary =
-            survivor.actor.has_boundary && (survivor.is_cross_account() || named < PrincipalMatch::Direct);
-
-        let mut layers = Vec::new();
-        if needs_identity && lacks_allow(Layer::Identity) {
-            layers.push(Layer::Identity);
-        }
-        if needs_boundary && lacks_allow(Layer::Boundary) {
-            layers.push(Layer::Boundary);
-        }
-        layers
+        lacking_layers(self.survivor, self.operation, self.surviving_request, named)
     }
 
     /// Returns a diagnosis of a statement, whose reason is the statement's title followed by `predicate`.
@@ -383,14 +367,15 @@ impl Denial<'_> {
             _ => (Kind::UncoveredArn, format!("does not cover the key's ARN in {}", regional.region())),
         };
 
-        // Prefer one of the statement's own patterns with its Region replaced, if a condition selects its keys. Otherwise
-        // a pattern would open every key of that Region, so name the exact ARN.
+        // Prefer one of the statement's own patterns with its Region replaced, if it or a condition selects its keys.
+        // Any other pattern would open every key of that Region, so fall back to the exact ARN.
         let selects_keys =
             rule.condition_keys().any(|key| key.starts_with("aws:resourcetag/") || key.contains("alias"));
+        let is_narrow = |pattern: &str| selects_keys || pattern.ends_with(&regional.key.id.to_string());
         let value = resources
             .iter()
             .map(|arn| translate(arn, lost.region(), regional.region()))
-            .find(|pattern| selects_keys && matches_wildcards(pattern, &regional.arn))
+            .find(|pattern| is_narrow(pattern) && matches_wildcards(pattern, &regional.arn))
             .unwrap_or_else(|| regional.arn.clone());
         (self.about(rule, kind, &predicate, self.extend(rule, "Resource".to_owned())), Some(value))
     }
@@ -484,7 +469,31 @@ pub(super) fn diagnosis(
     Diagnosis { cause, kind, region: Some(side.region().clone()), place: Some(place), problem: None, reason, fix }
 }
 
-fn cause_of(layer: Layer) -> Cause {
+/// Returns the principal's layers that need an Allow and have none, if the key names it as `named` says.
+pub(crate) fn lacking_layers(
+    side: &Side<'_>,
+    operation: GrantOperation,
+    probe: &Probe,
+    named: PrincipalMatch,
+) -> Vec<Layer> {
+    let lacks_allow = |layer| side.strongest_allow(layer, operation, probe).is_none();
+    // Within one account, a key's rule that names the role needs no identity policy, and one that names the caller
+    // directly also bypasses the boundary. Across accounts, both must always allow the request.
+    let needs_identity =
+        side.actor.needs_identity_policy() && (side.is_cross_account() || named < PrincipalMatch::Role);
+    let needs_boundary = side.actor.has_boundary && (side.is_cross_account() || named < PrincipalMatch::Direct);
+
+    let mut layers = Vec::new();
+    if needs_identity && lacks_allow(Layer::Identity) {
+        layers.push(Layer::Identity);
+    }
+    if needs_boundary && lacks_allow(Layer::Boundary) {
+        layers.push(Layer::Boundary);
+    }
+    layers
+}
+
+pub(crate) fn cause_of(layer: Layer) -> Cause {
     match layer {
         Layer::Key => Cause::KeyPolicy,
         Layer::Identity => Cause::IdentityPolicy,
@@ -494,13 +503,13 @@ fn cause_of(layer: Layer) -> Cause {
 }
 
 /// Returns the predicate of a sentence about a Deny, such as `denies it if aws:SourceVpc StringNotEquals vpc-1`.
-pub(super) fn describe_deny(rule: &Rule) -> String {
+pub(crate) fn describe_deny(rule: &Rule) -> String {
     match &rule.conditions[..] {
         [] => "denies it".to_owned(),
         conditions => format!("denies it if {}", list(conditions.iter().map(describe))),
     }
 }
 
-fn describe(condition: &Condition) -> String {
+pub(crate) fn describe(condition: &Condition) -> String {
     format!("{} {} {}", condition.name, condition.operator, condition.values.join(" or "))
 }

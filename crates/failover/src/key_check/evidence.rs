@@ -16,16 +16,15 @@
 //! The gap is no [`Gap`](crate::Gap) of the loader, because those excuse the failures that their missing part may repair.
 //! A further user repairs nothing.
 
-use keyrum_authz::matches_wildcards;
 use keyrum_types::key_arn;
 
 use super::{KeyCheck, Record};
 use crate::attempt::PrincipalUses;
 use crate::findings::{Diagnosis, Fix};
-use crate::footnotes::Flag;
+use crate::flag::Flag;
 use crate::gaps::KeyUse;
 use crate::kind::Kind;
-use crate::notes::{Gap, GapKind};
+use crate::notes::{Gap, GapKind, UNSEEN_USERS};
 use crate::operations::Operations;
 use crate::regional_key::RegionalKey;
 use crate::report::Cause;
@@ -35,9 +34,6 @@ use crate::site::Policies;
 use crate::unseen_callers::audiences;
 use crate::users::Standing;
 use crate::values::OTHER_ACCOUNT;
-
-/// The name of the gap of a key without evidence.
-pub(crate) const UNSEEN_USERS: &str = "unseen-users";
 
 impl KeyCheck<'_> {
     /// Records the gap of a key without evidence, unless the key is broken anyway.
@@ -49,7 +45,7 @@ impl KeyCheck<'_> {
         let selection = self.outage.selection;
         if selection.accepts_key(self.lost.key) {
             record.accept(Flag::Key, &self.lost.name());
-        } else if selection.gap_selectors.iter().any(|selector| matches_wildcards(selector, UNSEEN_USERS)) {
+        } else if selection.accepts_unseen_users() {
             record.accept(Flag::Gap, UNSEEN_USERS);
         } else {
             let gap = Gap::new(UNSEEN_USERS, GapKind::Permissions, "");
@@ -69,7 +65,11 @@ impl KeyCheck<'_> {
 
     /// Returns whether the key serves only copies of data that need no using request.
     fn needs_no_user(&self) -> bool {
-        false
+        self.outage.inventory.needs_no_user(&self.key_at(), self.loses_every_region())
+    }
+
+    fn loses_every_region(&self) -> bool {
+        !self.outage.selection.has_direction && self.outage.to.is_none()
     }
 
     /// Returns whether a value that a plan does not know may give the key a user, as a new role's policy may. That value's
@@ -97,8 +97,7 @@ impl KeyCheck<'_> {
         }
 
         // A replica that nobody uses is sound, provided that the loss of its users' Region is checked too.
-        let loses_every_region = !selection.has_direction && self.outage.to.is_none();
-        loses_every_region && self.survivors.iter().any(|survivor| self.has_loaded_user(&survivor.regional))
+        self.loses_every_region() && self.survivors.iter().any(|survivor| self.has_loaded_user(&survivor.regional))
     }
 
     /// Returns whether the key has had a cryptographic call in one of its Regions.

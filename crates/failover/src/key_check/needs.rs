@@ -7,24 +7,24 @@ use keyrum_types::Region;
 use super::KeyCheck;
 use crate::attempt::{Attempt, Survivor};
 use crate::compare::Decision;
+use crate::flag::Flag;
 use crate::gaps::Excuse;
-use crate::notes::GapKind;
-use crate::report::Cause;
+use crate::notes::{Gap, GapKind};
+use crate::report::{Cause, Example};
 use crate::site::Actor;
-use crate::split_regions::Need;
+use crate::split_regions::{Entry, Need};
 
 /// The causes by which the gaps are asked whether they could make another Region serve a request.
 const REPAIRABLE_CAUSES: [Cause; 2] = [Cause::NoReplica, Cause::KeyPolicy];
 
-/// The Regions that serve an attempt, and those that may.
-type Reach = (BTreeSet<Region>, BTreeSet<Region>);
+/// The Regions that serve an attempt, those that may, and the flag that accepts its failure in the others.
+type Reach = (BTreeSet<Region>, BTreeSet<Region>, Option<(Flag, String)>);
 
 impl KeyCheck<'_> {
     /// Records a need for each user and each distinct set of Regions that serve one of its attempts.
     pub(super) fn add_needs(&self, attempts: &[Attempt<'_>]) {
         let selection = self.outage.selection;
-        let defers_replica = || self.gaps.unknown_values().any(|gap| gap.kind == GapKind::Key && selection.defers(gap));
-        if !self.outage.needs.is_tracked() || selection.accepts_key(self.lost.key) || defers_replica() {
+        if !self.outage.needs.is_tracked() || self.planned_replicas().any(|gap| selection.defers(gap)) {
             return;
         }
 
@@ -34,23 +34,34 @@ impl KeyCheck<'_> {
                 continue;
             }
 
-            for ((regions, undecided), attempt) in self.limited_attempts(own, &comparison.lost.actor) {
+            for ((regions, undecided, accepted_by), attempt) in self.limited_attempts(own, &comparison.lost.actor) {
                 let key = attempt.alias.cloned().unwrap_or_else(|| self.lost.name());
                 let name = format!("{} with {key}", attempt.usage.operations.first());
                 let need = Need { name, key_arn: Some(self.lost.arn.clone()), regions };
-                self.outage.needs.add_undecided(peers.iter().chain([&comparison.lost.actor]), need, undecided);
+                let example = (!attempt.usage.is_catch_all).then(|| Example {
+                    principal: comparison.lost.actor.name.clone(),
+                    operation: attempt.usage.operations.first().to_string(),
+                    key_id: self.lost.key.id.to_string(),
+                    probe: attempt.request(),
+                });
+                let actors = peers.iter().chain([&comparison.lost.actor]);
+                self.outage.needs.add_entry(actors, Entry { need, undecided, accepted_by, example });
             }
         }
+    }
+
+    /// Returns the gaps of a plan's unknown replicas that may belong to the key.
+    fn planned_replicas(&self) -> impl Iterator<Item = &Gap> {
+        self.gaps.unknown_values().filter(|gap| gap.kind == GapKind::Key)
     }
 
     /// Returns the first of a principal's attempts for each reach that omits a surviving Region.
     fn limited_attempts<'a>(&self, attempts: &'a [Attempt<'a>], actor: &Actor) -> BTreeMap<Reach, &'a Attempt<'a>> {
         let mut limited = BTreeMap::new();
         for attempt in attempts {
-            let is_accepted = attempt.alias.is_some_and(|alias| self.outage.selection.accepts_alias(alias));
             let is_served_everywhere = self.survivors.len() == self.outage.survivors.len()
                 && self.survivors.iter().all(|survivor| attempt.is_served_by(survivor));
-            if is_accepted || is_served_everywhere {
+            if is_served_everywhere {
                 continue;
             }
 
@@ -73,15 +84,30 @@ impl KeyCheck<'_> {
         let mut undecided = regions_where(&|it| {
             attempt.reaches(it) && attempt.decisions(it).any(|(_, decision)| *decision != Decision::Denied)
         });
+        let mut may_be_repaired = self.planned_replicas().any(|gap| !self.outage.selection.accepts_gap(gap));
         for cause in REPAIRABLE_CAUSES {
             match self.gaps.excuse(cause, actor) {
                 Some(Excuse::Accepted) => return None,
-                Some(Excuse::Doubt(_)) => undecided.extend(self.outage.survivors.iter().map(|it| it.region().clone())),
+                Some(Excuse::Doubt(_)) => may_be_repaired = true,
                 None => {}
             }
         }
+        if may_be_repaired {
+            undecided.extend(self.outage.survivors.iter().map(|site| site.region().clone()));
+        }
+
+        let selection = self.outage.selection;
+        let accepted_by = if selection.accepts_key(self.lost.key) {
+            Some((Flag::Key, self.lost.name()))
+        } else {
+            attempt.alias.filter(|alias| selection.accepts_alias(alias)).map(|alias| (Flag::Alias, alias.clone()))
+        };
 
         // The user may accept an attempt that is only undecided, which then still needs one of those Regions.
-        Some(if serving.is_empty() { (undecided, BTreeSet::new()) } else { (serving, undecided) })
+        Some(if serving.is_empty() {
+            (undecided, BTreeSet::new(), accepted_by)
+        } else {
+            (serving, undecided, accepted_by)
+        })
     }
 }

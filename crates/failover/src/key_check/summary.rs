@@ -7,11 +7,11 @@ use keyrum_types::Region;
 
 use super::{KeyCheck, Record};
 use crate::attempt::PrincipalUses;
+use crate::compare::Use;
 use crate::report::Status;
 use crate::resource_grants;
-use crate::side::Side;
 use crate::site::{Actor, Policies};
-use crate::text::{LISTED_MAX, Names, list};
+use crate::text::{LISTED_MAX, Names, list, ok_summary};
 use crate::users::Standing;
 use crate::values::OTHER_ACCOUNT;
 
@@ -21,12 +21,16 @@ enum Category {
     Loaded,
     /// A role or user that only the key names.
     Named,
+    CopyingRole,
     Service,
     OtherAccount,
     Placeholder,
-    /// This kind and the next are named only if the key has no user.
-    Administrator,
+    /// An administrator, or a principal without a known cryptographic request. The kinds from here on are named only if
+    /// the key has no user.
+    Bystander,
     Owner,
+    /// The session of an instance or a database, which has only a resource grant. It is named only if nobody else is.
+    GrantHolder,
 }
 
 impl KeyCheck<'_> {
@@ -35,6 +39,7 @@ impl KeyCheck<'_> {
         &self,
         users: &Names,
         serving_regions: &[Region],
+        is_copied: bool,
         record: &Record<'_>,
     ) -> (Status, String) {
         let state = self.lost.site.state;
@@ -46,20 +51,20 @@ impl KeyCheck<'_> {
             (Status::Unused, format!("not in use: it is {}", state.effective_state(key)))
         } else if !accepted_by.is_empty() {
             (Status::Accepted, format!("accepted with {}", list(accepted_by.iter().map(|flag| flag.name()))))
-        } else if users.first.is_empty() {
+        } else if users.first.is_empty() && !is_copied {
             (Status::Unused, "not in use: none of the checked principals may use it".to_owned())
-        } else if serving_regions.is_empty() {
-            (Status::Ok, format!("ok for {users}, but no single Region serves all uses; see --to"))
         } else {
-            (Status::Ok, format!("ok in {}, for {users}", list(serving_regions)))
+            (Status::Ok, ok_summary(serving_regions, users, is_copied))
         }
     }
 
     /// Returns the names of the key's users, or of its other principals if it has none.
     pub(super) fn users(&self, principals: &[PrincipalUses<'_>]) -> Names {
-        let mut groups = Vec::from_iter(principals.iter().map(|it| (self.category(&it.comparison.lost), it)));
-        if groups.iter().any(|(category, _)| *category < Category::Administrator) {
-            groups.retain(|(category, _)| *category < Category::Administrator);
+        let mut groups = Vec::from_iter(principals.iter().map(|it| (self.category(it), it)));
+        for limit in [Category::GrantHolder, Category::Bystander] {
+            if groups.iter().any(|(category, _)| *category < limit) {
+                groups.retain(|(category, _)| *category < limit);
+            }
         }
 
         // A cohort can have thousands of members, which are in the order of their names.
@@ -76,19 +81,21 @@ impl KeyCheck<'_> {
         Names { unlisted: total - first.len(), first }
     }
 
-    fn category(&self, side: &Side<'_>) -> Category {
+    fn category(&self, principal: &PrincipalUses<'_>) -> Category {
+        let side = &principal.comparison.lost;
         let actor = &side.actor;
         let holds_only_resource_grants = self.lost.resource_grant_count > 0 && resource_grants::is_only_holder(side);
         match side.standing() {
             Standing::Owner => Category::Owner,
+            _ if holds_only_resource_grants => Category::GrantHolder,
+            _ if !principal.uses.iter().any(Use::is_cryptographic) => Category::Bystander,
             _ if self.outage.placeholders.remark(&actor.name).is_some_and(|it| it.is_doubt) => Category::Placeholder,
-            Standing::Administrator => Category::Administrator,
-            // The session of an instance or a database is no user that the reader could miss.
-            _ if holds_only_resource_grants => Category::Placeholder,
+            Standing::Administrator => Category::Bystander,
             Standing::Service => Category::Service,
             Standing::OtherAccount => Category::OtherAccount,
-            Standing::User | Standing::CopyingRole if actor.policies == Policies::Known => Category::Loaded,
-            Standing::User | Standing::CopyingRole => Category::Named,
+            Standing::CopyingRole => Category::CopyingRole,
+            Standing::User if actor.policies == Policies::Known => Category::Loaded,
+            Standing::User => Category::Named,
         }
     }
 
@@ -97,7 +104,7 @@ impl KeyCheck<'_> {
         match category {
             Category::Owner if actor.own_state.is_some() => "the account's roles".to_owned(),
             Category::Owner => "the root user".to_owned(),
-            Category::OtherAccount if label.starts_with(OTHER_ACCOUNT) => "other accounts".to_owned(),
+            _ if label.starts_with(OTHER_ACCOUNT) => "other accounts".to_owned(),
             Category::Named => format!("{label} (not loaded)"),
             _ => label,
         }

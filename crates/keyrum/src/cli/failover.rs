@@ -13,11 +13,14 @@ pub(crate) enum Failover {
     /// Show which uses of keys stop working if a Region is lost, and how to fix each cause
     ///
     /// Every cryptographic request or CreateGrant that works in the lost Region must work in a surviving one, by key ID
-    /// and by each alias. So must DescribeKey for a key's users, and one Region must serve each user. The command checks the given files, or else the selected cluster or that of this directory,
-    /// or else the project file, and changes nothing. The flags that
-    /// select keys, principals and operations may be repeated, and accept the wildcard *.
+    /// and by each alias. So must DescribeKey for a key's users, and one Region must serve each user. Data that S3, Secrets
+    /// Manager, DynamoDB or RDS copies to another Region must arrive, and its users must be able to use it there.
     ///
-    /// The table failover of the project file holds these settings too, with a reason for each exception. A flag adds
+    /// The command checks the given files, or else the selected cluster or that of this directory, or else the project
+    /// file, and changes nothing. The flags that select keys, principals and operations may be repeated, and accept the
+    /// wildcard *.
+    ///
+    /// The failover table of keyrum.toml holds these settings too, with a reason for each exception. A flag adds
     /// to its exceptions, and replaces any other setting.
     ///
     /// The exit status is 0 if every use of a key survives the loss of the Region, 1 if one breaks, 2 for invalid input
@@ -96,7 +99,8 @@ pub(crate) struct FailoverCheck {
     #[arg(long, value_name = "NAME", help_heading = EXCEPTIONS)]
     pub(crate) accept_principal: Vec<String>,
     /// Let the check pass although Keyrum cannot evaluate this resource or policy, such as a custom resource. Copy NAME
-    /// from the report. Failures that the resource might repair, such as a missing replica, are accepted too, and listed
+    /// from the report. Failures that the resource might repair, such as a missing replica, are accepted too, and listed.
+    /// Only this flag accepts a broken copy of data, by its exact name
     #[arg(long, value_name = "NAME", help_heading = EXCEPTIONS)]
     pub(crate) accept_gap: Vec<String>,
     /// Let a Terraform plan pass although some values are known only after the apply. A break that does not depend on
