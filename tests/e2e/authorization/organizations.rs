@@ -235,7 +235,9 @@ async fn the_failover_check_knows_where_the_clients_are() {
     call_ok(&dev, FIRST_REGION, "ReplicateKey", replica).await;
     run(&dev, &["test", "settle"], 0);
 
-    let check = |flags: &[&str], code| run(&dev, &[&["failover", "check"], flags].concat(), code);
+    // The key has no user, and a recorded call would hide whether the check derives its requests.
+    let command = ["failover", "check", "--accept-gap=unseen-users"];
+    let check = |flags: &[&str], code| run(&dev, &[&command, flags].concat(), code);
     let first = format!("--client-context={FIRST_REGION}:aws:SourceVpce=vpce-1");
     check(&[], 0);
     check(&[&first, "--client-context=aws:SourceVpce=vpce-2"], 1);

@@ -86,6 +86,8 @@ async fn advice_names_the_field_to_fill_in() {
     let client = Client::of(&dev);
     let key = client.create_family().await;
     client.call("CreateAlias", json!({ "AliasName": "alias/local", "TargetKeyId": key })).await;
+    // A key that nobody has used would be unchecked.
+    client.call("Encrypt", json!({ "KeyId": key, "Plaintext": "YQ==" })).await;
     let Some(mut page) = Page::open(&dev, "/#/failover") else {
         return;
     };

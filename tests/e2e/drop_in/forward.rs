@@ -84,6 +84,9 @@ async fn forwarded_roles_are_unchecked() {
     let replicate = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "ReplicaRegion": "eu-west-1" });
     call_ok(&dev, DEFAULT_REGION, "ReplicateKey", replicate).await;
     control(&dev, "POST", "settle", json!({})).await;
+    // A key that nobody has used would be unchecked in any case.
+    call_ok(&dev, DEFAULT_REGION, "Encrypt", json!({ "KeyId": key["KeyMetadata"]["KeyId"], "Plaintext": "YQ==" }))
+        .await;
     let result = async |request| control(&dev, "POST", "failover/check", request).await["result"].take();
     assert_eq!(result(json!({})).await, "ok");
 

@@ -41,6 +41,11 @@ fn resources(allow: &Value) -> Value {
     json!({ "root_module": { "resources": Value::from_iter(resources) } })
 }
 
+/// Returns a statement that makes a role a user of every key. With `kms:*`, it would be an administrator.
+fn use_of_any_key() -> Value {
+    statement(json!({ "Action": ["kms:Encrypt", "kms:Decrypt"] }))
+}
+
 /// Returns the export of [`resources`], in which AWS has rewritten the key policies.
 fn export(allow: &Value) -> Value {
     let root = json!({ "Principal": { "AWS": format!("arn:aws:iam::{ACCOUNT}:root") } });
@@ -124,27 +129,28 @@ async fn a_check_that_has_seen_nothing_does_not_pass() {
     let for_team = keys_with(json!({ "Principal": { "AWS": ACCOUNT }, "Condition": condition }));
     let roles = state_of(&[("aws_cloudformation_stack", json!({ "template_body": "AWS::IAM::Role" }))]);
     check(&[&for_team, &roles], "", 3, "--accept-gap aws_cloudformation_stack.a").await;
-    check(&[&for_team, &roles], "--accept-gap * --operation Decrypt", 2, "match no use").await;
+    let accepted = "--accept-gap aws_cloudformation_stack.a --operation Decrypt";
+    check(&[&for_team, &roles], accepted, 3, "none of its users is loaded").await;
 }
 
 /// Catches identities that stay unchecked although another file supplies them, or lists the same ones in another order.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_identities_alone_complete_an_export() {
-    let complete = export(&statement(json!({})));
+    let complete = export(&use_of_any_key());
     let mut identities = complete["Iam"].clone();
     identities["RoleDetailList"].as_array_mut().unwrap().reverse();
     let mut denied = complete.clone();
     denied["Iam"] = json!({});
 
     for export in [complete, denied] {
-        check(&[&export, &identities], "", 0, "for 1 role").await;
+        check(&[&export, &identities], "", 0, "for role/app").await;
     }
 }
 
 /// Catches drift that passes because the state wins, a rewritten policy that counts as drift, and a plan that does not win.
 #[tokio::test(flavor = "multi_thread")]
 async fn drift_is_unchecked() {
-    let allow = statement(json!({}));
+    let allow = use_of_any_key();
     let state = state(&allow);
     check(&[&state, &export(&allow)], "", 0, "1 of 1 key survives").await;
 
@@ -189,7 +195,7 @@ async fn an_allowed_key_that_no_file_defines_is_unchecked() {
 /// Catches a skipped service-linked role, and a report that blames the files for a key that an export could not read.
 #[tokio::test(flavor = "multi_thread")]
 async fn findings_name_what_the_files_have() {
-    let allow = statement(json!({}));
+    let allow = use_of_any_key();
     check(&[&state(&allow)], "--accept-principal aws_iam_service_linked_role.r1", 0, "survives").await;
 
     let mut denied = export(&allow);
@@ -205,20 +211,19 @@ async fn the_keys_of_replicated_data_are_read() {
     let keys = keys_with(json!({ "Principal": { "AWS": ACCOUNT } }));
     let primary = key_arn(REGIONS[0]);
     let target = json!({ "bucket": "arn:aws:s3:::b", "encryption_configuration": [{ "replica_kms_key_id": primary }] });
-    let rules = json!({ "region": REGIONS[0], "rule": [{ "status": "Enabled", "destination": [target] }] });
+    let opt_in = json!([{ "sse_kms_encrypted_objects": [{ "status": "Enabled" }] }]);
+    let rule = json!({ "status": "Enabled", "source_selection_criteria": opt_in, "destination": [target] });
+    let rules = json!({ "bucket": "a", "region": REGIONS[0], "rule": [rule] });
+    let secret =
+        json!({ "name": "a", "region": REGIONS[0], "kms_key_id": primary, "replica": [{ "region": REGIONS[1] }] });
     let state = state_of(&[
-        ("aws_secretsmanager_secret", json!({ "kms_key_id": primary, "replica": [{ "region": REGIONS[1] }] })),
+        ("aws_secretsmanager_secret", secret),
         ("aws_s3_bucket", json!({ "bucket": "b", "region": REGIONS[1] })),
         ("aws_s3_bucket_replication_configuration", rules),
     ]);
-    check(
-        &[&keys, &state],
-        "--accept-gap aws_s3_bucket_replication_configuration.a",
-        0,
-        "aws_secretsmanager_secret.a in eu-west-1 is under aws/secretsmanager",
-    )
-    .await;
-    check(&[&keys, &state], "", 1, "replication_configuration.a in eu-west-1 names a key in us-east-1").await;
+    let accepted = "--accept-gap aws_s3_bucket_replication_configuration.a --accept-gap unseen-users";
+    check(&[&keys, &state], accepted, 0, "aws_secretsmanager_secret.a: ok in eu-west-1").await;
+    check(&[&keys, &state], "", 1, "In eu-west-1, aws_s3_bucket.a names a key in us-east-1").await;
 
     let key = json!({ "Ref": "Key" });
     let encryption = json!([{ "ServerSideEncryptionByDefault": { "KMSMasterKeyID": key } }]);
@@ -231,6 +236,6 @@ async fn the_keys_of_replicated_data_are_read() {
             "BucketEncryption": { "ServerSideEncryptionConfiguration": encryption },
             "ReplicationConfiguration": { "Rules": [{ "Status": "Enabled", "Destination": target }] } } },
     } });
-    check(&[&template], "", 1, "Token in eu-west-1 is under aws/secretsmanager").await;
-    check(&[&template], "", 1, "The data of Logs has a copy in eu-west-1").await;
+    check(&[&template], "", 3, "Token: ok in eu-west-1").await;
+    check(&[&template], "", 3, "The files do not show where the data goes").await;
 }

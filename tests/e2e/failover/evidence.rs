@@ -69,17 +69,36 @@ async fn every_policy_is_evaluated() {
     }
 }
 
-/// Catches a key that is unchecked only because there are no roles, and one that passes although a role without a
+/// Catches a key that passes although there are no roles, and an acceptance of that which hides that a role without a
 /// policy of its own could use only the primary key.
 #[tokio::test(flavor = "multi_thread")]
-async fn without_roles_only_equivalent_keys_pass() {
+async fn without_roles_only_equivalent_keys_can_be_accepted() {
     let dir = tempfile::tempdir().unwrap();
-    expect(&stacks(&dir, &json!({}), &json!({})).join(" "), 0, "There are no users or roles").await;
+    let files = stacks(&dir, &json!({}), &json!({})).join(" ");
+    expect(&files, 3, "none of its users is loaded").await;
+    expect(&format!("{files} --accept-gap unseen-users"), 0, "1 accepted").await;
 
     let everyone = json!({ "Principal": "*", "Condition": { "StringEquals": { "kms:CallerAccount": ACCOUNT } } });
     let statements = [json!({ "Principal": { "AWS": ACCOUNT } }), everyone].map(statement);
     let key = resource("KMS::Key", json!({ "MultiRegion": true, "KeyPolicy": policy(statements.to_vec()) }));
-    expect(&stacks(&dir, &json!({ "Key": key }), &json!({})).join(" "), 3, "callers that the check cannot list").await;
+    let files = stacks(&dir, &json!({ "Key": key }), &json!({})).join(" ");
+    expect(&format!("{files} --accept-gap unseen-users"), 3, "callers that the check cannot list").await;
+}
+
+/// Catches an ordinary test whose own calls are no evidence, in the Region that it has called or in the other.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_of_the_root_user_is_evidence() {
+    let dir = tempfile::tempdir().unwrap();
+    let [main, standby] = stacks(&dir, &json!({}), &json!({}));
+    let dev = small_cluster(&[&main, &standby]).await;
+    control(&dev, "POST", "settle", json!({})).await;
+    let key = call_ok(&dev, "us-east-1", "ListKeys", json!({})).await["Keys"][0]["KeyId"].take();
+    let cluster = format!("--endpoint {}", dev.ready.endpoint);
+
+    call_ok(&dev, "us-east-1", "DescribeKey", json!({ "KeyId": key })).await;
+    expect(&cluster, 3, "none of its users is loaded").await;
+    call_ok(&dev, "us-east-1", "Encrypt", json!({ "KeyId": key, "Plaintext": "c2VjcmV0" })).await;
+    expect(&cluster, 0, "ok in us-east-1, for the root user").await;
 }
 
 /// Catches a skipped custom resource that leaves a key broken or is forgotten by a running cluster, one that cannot be
@@ -90,6 +109,7 @@ async fn a_gap_is_unchecked_until_it_is_accepted() {
     let token = format!("arn:aws:lambda:eu-west-1:{ACCOUNT}:function:provider");
     let template = json!({ "Resources": {
         "Key": resource("KMS::Key", json!({ "MultiRegion": true })),
+        "App": role("app", &own_key("kms:Decrypt")),
         "Replicate": { "Type": "Custom::AWS", "Properties": { "ServiceToken": token, "Create": call } },
     } });
     let dir = tempfile::tempdir().unwrap();
@@ -177,7 +197,7 @@ async fn a_partly_known_role_does_not_pass() {
     let dir = tempfile::tempdir().unwrap();
     for (key_statement, mut resources, code, text) in [
         (&account, vec![deny.clone()], 3, "assumed to allow this"),
-        (&account, vec![inline(json!({ "Effect": "Deny", "Action": "kms:Encrypt" }))], 0, "1 of 1 key survives"),
+        (&account, vec![inline(json!({ "Effect": "Deny", "Action": "kms:Encrypt" }))], 0, "1 accepted"),
         (
             &account,
             vec![deny.clone(), second(json!({ "Resource": "arn:aws:kms:*:444455556666:key/*" }))],
@@ -196,6 +216,8 @@ async fn a_partly_known_role_does_not_pass() {
         let replica = merged(key("eu-west-1"), &json!({ "primary_key_arn": arn("us-east-1") }));
         resources.extend([managed("aws_kms_key", key("us-east-1")), managed("aws_kms_replica_key", replica)]);
         let state = json!({ "format_version": "1.0", "values": { "root_module": { "resources": resources } } });
-        expect(&format!("--seed-file={}", write_file(&dir, "state.json", &state.to_string())), code, text).await;
+        // A role that is known only by its Deny is no user, and that gap must not hide the others.
+        let file = write_file(&dir, "state.json", &state.to_string());
+        expect(&format!("--seed-file={file} --accept-gap unseen-users"), code, text).await;
     }
 }

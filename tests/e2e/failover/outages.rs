@@ -109,11 +109,32 @@ async fn calls_before(client: &mut Client<'_>, lost: &str, findings: &[Value], t
         assert!(!items(&finding["examples"]).is_empty(), "{finding}: {text}");
         for call in items(&finding["examples"]).iter().map(Call::of_example) {
             assert!(client.works(lost, &call).await, "never worked: {call:?}: {text}");
-            breaks.push(call);
+            if finding["cause"] != "split-regions" {
+                breaks.push(call);
+            }
         }
     }
 
     (uses, breaks)
+}
+
+/// Asserts that each example of a split works in some Region, and that no Region serves them all.
+async fn assert_real_splits(client: &mut Client<'_>, lost: &str, findings: &[Value], text: &str) {
+    for finding in findings.iter().filter(|it| it["status"] == "broken" && it["cause"] == "split-regions") {
+        let survivors = Vec::from_iter(REGIONS.into_iter().filter(|region| *region != lost));
+        let mut serving_all = survivors.clone();
+        for call in items(&finding["examples"]).iter().map(Call::of_example) {
+            let mut serving = Vec::new();
+            for region in &survivors {
+                if client.works(region, &call).await {
+                    serving.push(*region);
+                }
+            }
+            assert!(!serving.is_empty(), "works nowhere: {call:?}: {text}");
+            serving_all.retain(|region| serving.contains(region));
+        }
+        assert!(serving_all.is_empty(), "{serving_all:?} serves all of {finding}: {text}");
+    }
 }
 
 /// Checks one deployment, and returns the statuses and causes that it had.
@@ -150,11 +171,13 @@ async fn check_seed(dev: &Dev, seed: u64) -> Vec<String> {
         assert!(survives || is_reported && key_in(&informed)["status"] == "broken", "not reported: {call:?}: {text}");
         assert_ne!(key["status"], "unused", "{call:?}: {text}");
     }
+    assert_real_splits(&mut client, lost, findings, &text).await;
+
     let seen = keys.iter().map(|key| &key["status"]).chain(findings.iter().map(|finding| &finding["cause"]));
     seen.map(|name| name.as_str().unwrap().to_owned()).collect()
 }
 
-async fn check_seeds(seeds: std::ops::Range<u64>, expected: &str) {
+async fn check_seeds(seeds: impl Iterator<Item = u64>, expected: &str) {
     let (dev, mut seen) = (small_cluster(&["--regions", &REGIONS.join(",")]).await, BTreeSet::new());
     for seed in seeds {
         seen.extend(check_seed(&dev, seed).await);
@@ -166,7 +189,8 @@ async fn check_seeds(seeds: std::ops::Range<u64>, expected: &str) {
 /// Catches a reported break that does not happen, and a failure that was not reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn predictions_match_real_outages() {
-    check_seeds(0..4, "ok no-replica identity-policy key-policy grant").await;
+    // Seed 36 has a split that only a request with an unnamed encryption context shows.
+    check_seeds((0..4).chain([36]), "ok no-replica identity-policy key-policy grant split-regions").await;
 }
 
 /// Catches the same defects in rarer deployments.

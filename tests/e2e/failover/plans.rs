@@ -23,10 +23,13 @@ const UNDECIDED: [&str; 3] = ["harmful-dynamic-block", "safe-roles-for-each", "s
 /// The harmless changes whose plans cannot show that their policies are complete.
 const PREDICTED: [&str; 1] = ["safe-queue-worker"];
 
+/// The harmless changes that add a key without a user.
+const WITHOUT_USERS: [&str; 1] = ["safe-new-key"];
+
 /// The harmful changes to modules whose plans already show the break.
 const CAUGHT_EARLY: [&str; 3] = ["harmful-own-policy", "harmful-removed-policy_override", "harmful-single-region-key"];
 
-async fn recordings(directory: &str) -> TempDir {
+pub(super) async fn recordings(directory: &str) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let archive = format!("{directory}/recorded.tar.gz");
     assert!(Command::new("tar").args(["-xzf", &archive]).current_dir(&dir).status().await.unwrap().success());
@@ -45,7 +48,7 @@ async fn a_plan_gets_the_verdict_of_its_applied_state() {
     let dir = recordings(PLANS).await;
     for change in fs::read_dir(format!("{PLANS}/changes")).unwrap() {
         let name = change.unwrap().file_name().to_string_lossy().replace(".tf", "");
-        let state_code = i32::from(name.starts_with("harmful"));
+        let state_code = if WITHOUT_USERS.contains(&name.as_str()) { 3 } else { name.starts_with("harmful").into() };
         let plan_code = if UNDECIDED.iter().chain(&PREDICTED).any(|it| *it == name) { 3 } else { state_code };
         expect_for_input(&dir.path().join(format!("{name}.tfstate")), state_code).await;
         expect_for_input(&dir.path().join(format!("{name}.json")), plan_code).await;
@@ -104,7 +107,13 @@ async fn a_provider_gets_its_region_from_a_variable() {
         resource["change"]["after"]["region"].take();
         resource["change"]["actions"] == json!(["create"])
     });
-    expect(&write_file(&dir, "first.json", &plan.to_string()), 0, "ok in eu-west-1").await;
+    let file = write_file(&dir, "first.json", &plan.to_string());
+    expect(
+        &format!("{file} --accept-gap unseen-users"),
+        0,
+        "If eu-west-1 is lost, no key is known to survive (1 accepted)",
+    )
+    .await;
 
     plan["variables"]["standby_region"]["value"] = "my-secret-1".into();
     expect(&write_file(&dir, "first.json", &plan.to_string()), 3, "its Region is unknown").await;

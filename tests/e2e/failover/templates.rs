@@ -30,7 +30,7 @@ async fn the_example_breaks_until_it_is_fixed() {
     let line = template.lines().position(|line| line.contains("kms:Decrypt")).unwrap() - 1;
     let cause = format!("names only the primary key's ARN ({EXAMPLE}/cdk.out/Orders.template.json, line {line})");
     expect(&format!("--seed-file {EXAMPLE}/cdk.out"), 1, &cause).await;
-    expect(&format!("--seed-file {EXAMPLE}/fixed.out"), 0, "alias/orders  ok in eu-west-1, for 1 role").await;
+    expect(&format!("--seed-file {EXAMPLE}/fixed.out"), 0, "alias/orders  ok in eu-west-1, for role/orders").await;
     expect(&format!("--seed-file {EXAMPLE}/missing"), 2, "missing").await;
 }
 
@@ -41,7 +41,9 @@ async fn selectors_and_unreachable_regions_set_the_exit_status() {
     let cluster = format!("--endpoint {}", dev.ready.endpoint);
     for (flags, code, text) in [
         ("--key Key --principal Role --operation decrypt", 1, "role/orders cannot Decrypt in eu-west-1\n"),
-        ("--lose eu-west-1", 0, "ok in us-east-1, for the root user"),
+        // The role may use only the primary key.
+        ("--lose eu-west-1", 3, "none of its users is loaded"),
+        ("--lose eu-west-1 --accept-gap unseen-users", 0, "1 accepted"),
         ("--accept-key alias/ord*", 0, "1 accepted"),
         ("--accept-principal orders", 0, "1 accepted"),
         ("--accept-key alias/order", 2, "did you mean alias/orders?"),
@@ -63,6 +65,26 @@ async fn selectors_and_unreachable_regions_set_the_exit_status() {
     }
     let empty = small_cluster(&[]).await;
     expect(&format!("--endpoint {}", empty.ready.endpoint), 2, "there are no keys").await;
+}
+
+/// Catches the reported loss of a default Region that no file names, and one that is left out although a flag names it.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_named_regions_are_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = "keys: [{id: mrk-1234abcd12ab34cd56ef1234567890ab, region: eu-west-2, replicas: [eu-north-1]}]";
+    let file = write_file(&dir, "keys.yaml", keys);
+    for (flags, regions) in [
+        ("", json!(["eu-north-1", "eu-west-2"])),
+        ("--regions eu-west-2,eu-north-1,us-east-1", json!(["eu-north-1", "eu-west-2", "us-east-1"])),
+    ] {
+        let report: Value = serde_json::from_slice(&run(&format!("{file} {flags} --json")).await.stdout).unwrap();
+        let sorted = |mut names: Vec<&Value>| {
+            names.sort_by_key(|name| name.as_str());
+            json!(names)
+        };
+        assert_eq!(sorted(items(&report["outages"]).iter().map(|outage| &outage["lost"]).collect()), regions);
+        assert_eq!(sorted(items(&report["regions"]).iter().collect()), regions);
+    }
 }
 
 /// Catches a recorded call that counts as ok, although its session policy may name only the primary key.
@@ -226,6 +248,8 @@ fn templates(cases: &Value) -> [Value; 2] {
     }
     let west = json!({ "Resource": { "Fn::Sub": "arn:aws:kms:eu-west-1:*:key/${KEY}" } });
     main["Resources"]["StandbyRole"] = role("standby", "active", &west);
+    // Every key needs a loaded user.
+    main["Resources"]["Writer"] = role("writer", "", &json!({ "Action": "kms:Encrypt", "Resource": "*" }));
     [main, standby]
 }
 
@@ -258,7 +282,7 @@ async fn each_cause_is_one_finding() {
     expect(&format!("{line} --key alias/noalias --principal {ACCOUNT}:root --accept-alias alias/no*"), 0, "1 accepted")
         .await;
     // The standby's work also returns to its role.
-    expect(&format!("{line} --key alias/active"), 0, "ok in us-east-1, for 1 role").await;
+    expect(&format!("{line} --key alias/active"), 0, "ok in us-east-1, for role/standby and role/writer").await;
     expect(&format!("{line} --key alias/vpc"), 3, "unchecked: role/vpc").await;
     expect(&format!("{line} --key alias/backup --accept-principal 111122223333:root"), 0, "1 accepted").await;
 }

@@ -9,23 +9,26 @@
 //! | `set KEY` | `alias`, `tags`, `enabled` | Changes a key's settings |
 //! | `policy KEY PRINCIPAL STATEMENT` | | Adds to a key policy |
 //! | `grant KEY PRINCIPAL OPERATIONS` | `subset`, `equals`, `source`, `retiring` | Creates a grant |
-//! | `role NAME` | `attach` | Creates a role, with AWS managed policies |
+//! | `role NAME` | `attach`, `trust` | Creates a role, with AWS managed policies, that anyone or only some services may assume |
 //! | `inline NAME STATEMENT`, `boundary NAME STATEMENT` | | Adds to a role's policy or permissions boundary |
 //! | `organization` | `unit=unknown`, `other-unit=unknown`, `manager` | Creates one with the account in `ou-a`, and 444455556666 in the root `r-a` |
 //! | `scp NAME TARGET STATEMENT`, `rcp NAME TARGET STATEMENT` | | Attaches a control policy |
 //! | `member ACCOUNT ORGANIZATION` | | Declares an account with an organization's ID or path |
-//! | `call KEY PRINCIPAL OPERATION` | `context`, `session-policy` | Records a successful call |
+//! | `call KEY PRINCIPAL OPERATION` | `context`, `via`, `session-policy` | Records a successful call |
+//! | `used KEY` | | Records a call of the root user, so that the key needs no loaded user |
 //! | `note TYPE NAME KIND` | `keys`, `region`, `principal` | Stores a `Note` with a `Gap`, by their JSON names |
 //! | `unknown NAME KIND VALUE` | The same, `alias`, `grantee`, `operations` | Stores the gap of a value that a plan does not know |
 //! | `lock KEY` | | Gives a key a policy that allows no use, as the loader does for an unknown one |
 //! | `listed ROLE POLICY` | | Stores a note that only the role's own attributes list a policy |
 //! | `detached PRINCIPAL STATEMENT` | | Stores a note with the policy of an undefined principal |
-//! | `copy NAME KEY REGION KEY` | | Stores a note that data is copied from us-east-1 to a Region, under the second key |
+//! | `copy NAME KEY REGION KEY` | | Stores the note of 2.0.0 that data is copied from us-east-1 to a Region, under the second key |
+//! | `consumer`, `link`, `resource-policy` | | See `consumers` |
 //! | `down REGION` | | Makes a Region unreachable |
 //! | `check` | The command's flags, and `accept-policy` for `--accept-gap role/ROLE/POLICY` | Prints the result of losing us-east-1, or each Region with `lose=each` |
 //! | `print` | The same | Prints the text of that check, as the command does |
+//! | `lists` | The same, and `why-key=SELECTOR:REASON` and so on | Prints what was judged, accepted and not seen |
 //!
-//! A `STATEMENT` is `Allow` or `Deny` and a list of operations, with the options `resource` and `if=OPERATOR,KEY,VALUE`.
+//! A `STATEMENT` is `Allow` or `Deny` and a list of operations or full actions, with the options `resource` and `if=OPERATOR,KEY,VALUE`.
 //! The option `in` lists a line's Regions. By default, an identity is in all of them, and anything else is in
 //! us-east-1.
 
@@ -33,7 +36,7 @@ use std::collections::BTreeMap;
 
 use keyrum_authz::{ControlKind, default_policy, managed_key_policy, regional_service_name};
 use keyrum_failover::{
-    Cluster, DataCopy, DetachedPolicy, Gap, GapCause, ListedPolicies, Note, RecordedCalls, Report, Request,
+    Cluster, DataCopy, DetachedPolicy, Flag, Gap, GapCause, ListedPolicies, Note, RecordedCalls, Report, Request,
     UnknownValue, Unreachable, check,
 };
 use keyrum_server::decision::CallDecision;
@@ -49,12 +52,12 @@ use keyrum_types::{
 };
 use serde_json::{Value, json};
 
+use crate::consumers::{add_link, add_to_policy, consumer_named, new_consumer};
 use crate::line::{Line, REGIONS, abbreviate, account, expand, parse};
-use crate::output::report_text;
+use crate::output::{lists_text, report_text};
 
 const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
 const EMPTY_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[]}"#;
-const TRUST: &str = r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"*"},"Action":"sts:AssumeRole"}}"#;
 
 pub(crate) struct Script {
     cluster: Cluster,
@@ -92,7 +95,12 @@ impl Script {
                 "check" => output += &self.check(&mut line, report_text),
                 // An empty line would end the block.
                 "print" => output += &self.check(&mut line, |report| report.text.replace("\n\n", "\n")),
+                "lists" => output += &self.check(&mut line, lists_text),
                 "call" => self.record_call(&parse(region), &mut line),
+                "used" => {
+                    let call = format!("{} arn:aws:iam::{}:root Decrypt", line.word(), account());
+                    self.record_call(&parse(region), &mut Line::new(&call));
+                }
                 "down" => self.take_down(parse(line.word())),
                 _ => change(self.state(&parse(region)), verb, &mut line),
             }
@@ -133,6 +141,7 @@ impl Script {
         let decision = CallDecision {
             key_arn: Some(key_arn(region, account(), line.key().id)),
             principal: expand(line.word()),
+            via_service: line.option("via").map(|service| format!("{service}.{region}.amazonaws.com")),
             has_session_policy: line.option("session-policy").is_some_and(parse),
             ..CallDecision::default()
         };
@@ -157,12 +166,25 @@ impl Script {
             defer_unknown: line.option("defer-unknown").is_some_and(parse),
             standby: line.pairs("standby").unwrap_or_default(),
             client_context: line.list("client-context").iter().map(|text| parse(text)).collect(),
+            reasons: reasons(line),
+            no_project: false,
         };
         abbreviate(match check(&self.cluster, &request) {
             Ok(report) => format(&report),
             Err(error) => format!("error: {error}\n"),
         })
     }
+}
+
+/// Returns the reasons of the options `why-key`, `why-alias`, `why-principal` and `why-gap`.
+fn reasons(line: &mut Line<'_>) -> BTreeMap<Flag, BTreeMap<String, String>> {
+    let options = [
+        (Flag::Key, "why-key"),
+        (Flag::Alias, "why-alias"),
+        (Flag::Principal, "why-principal"),
+        (Flag::Gap, "why-gap"),
+    ];
+    options.into_iter().filter_map(|(flag, option)| Some((flag, line.pairs(option)?))).collect()
 }
 
 fn apply(state: &mut State, command: impl Into<Command>) {
@@ -244,6 +266,11 @@ fn change(state: &mut State, verb: &str, line: &mut Line<'_>) {
             };
             store_note(state, Note::DataCopy(copy));
         }
+        "consumer" => store_note(state, new_consumer(line)),
+        "link" => edit_notes(state, |notes| add_link(consumer_named(notes, line.word()), line)),
+        "resource-policy" => edit_notes(state, |notes| {
+            add_to_policy(consumer_named(notes, line.word()), statement_with_principal(line));
+        }),
         "detached" => {
             let holder = expand(line.word());
             let document = Some(with_statement(EMPTY_POLICY, statement(line)));
@@ -304,7 +331,8 @@ fn is_service(principal: &str) -> bool {
 
 fn statement(line: &mut Line<'_>) -> Value {
     let effect = line.word();
-    let actions = Vec::from_iter(line.word().split(',').map(|operation| format!("kms:{operation}")));
+    let action = |name: &str| if name.contains(':') { name.to_owned() } else { format!("kms:{name}") };
+    let actions = Vec::from_iter(line.word().split(',').map(action));
     let resources = Vec::from_iter(line.option("resource").unwrap_or("*").split(',').map(expand));
 
     let mut statement = json!({ "Effect": effect, "Action": actions, "Resource": resources });
@@ -321,12 +349,17 @@ fn with_statement(policy: &str, statement: Value) -> String {
     policy.to_string()
 }
 
-fn extend_key_policy(state: &mut State, line: &mut Line<'_>) {
-    let settings = unchanged_settings(line);
+fn statement_with_principal(line: &mut Line<'_>) -> Value {
     let principal = expand(line.word());
     let kind = if is_service(&principal) { "Service" } else { "AWS" };
     let mut statement = statement(line);
     statement["Principal"] = json!({ kind: principal });
+    statement
+}
+
+fn extend_key_policy(state: &mut State, line: &mut Line<'_>) {
+    let settings = unchanged_settings(line);
+    let statement = statement_with_principal(line);
 
     let default = default_policy(state.region(), account());
     let current = state.key(settings.key).unwrap().policy.as_ref().map_or(default.as_str(), StoredPolicy::text);
@@ -361,6 +394,9 @@ fn create_grant(state: &mut State, line: &mut Line<'_>) {
 fn new_role(line: &mut Line<'_>) -> Role {
     let name = line.word();
     let attached = line.list("attach").iter().map(|policy| format!("arn:aws:iam::aws:policy/{policy}")).collect();
+    let services = line.list("trust");
+    let trusted = if services.is_empty() { json!({ "AWS": "*" }) } else { json!({ "Service": services }) };
+    let trust = json!({ "Statement": { "Effect": "Allow", "Principal": trusted, "Action": "sts:AssumeRole" } });
     Role {
         account: account(),
         path: "/".to_owned(),
@@ -368,7 +404,7 @@ fn new_role(line: &mut Line<'_>) -> Role {
         id: format!("AROA{:A<17}", name.replace('-', "").to_uppercase()),
         created: NOW,
         tags: BTreeMap::new(),
-        trust: TRUST.into(),
+        trust: trust.to_string().into(),
         policies: BTreeMap::new(),
         boundary: None,
         session_seconds_max: SESSION_SECONDS_MIN,
@@ -435,7 +471,12 @@ fn gap(line: &mut Line<'_>) -> Gap {
 }
 
 fn store_note(state: &mut State, note: Note) {
-    let notes = Vec::from_iter(Note::all_in(state.stacks()).chain([note]));
+    edit_notes(state, |notes| notes.push(note));
+}
+
+fn edit_notes(state: &mut State, edit: impl FnOnce(&mut Vec<Note>)) {
+    let mut notes = Vec::from_iter(Note::all_in(state.stacks()));
+    edit(&mut notes);
     let entries = Note::entries(&("app".to_owned(), state.region().clone(), account()), &notes);
     let changes = entries.into_iter().map(|entry| (entry.arn.clone(), Some(entry))).collect();
     apply(state, command::RecordStackResources { changes });
