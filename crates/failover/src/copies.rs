@@ -3,8 +3,8 @@
 //! S3, Secrets Manager, DynamoDB and RDS decrypt the original, and encrypt the copy under a key of the other Region. A
 //! key's replica is therefore useless to a copy under another key, and two single-Region keys can be a sound design.
 //!
-//! For example, a bucket in us-east-1 is under the key A, and a rule copies it to a bucket in eu-west-1, under the key B.
-//! If us-east-1 is lost, the check asks two questions:
+//! For example, a bucket in us-east-1 is under the key A, and a rule copies it to a bucket in eu-west-1, under the key
+//! B. If us-east-1 is lost, the check asks two questions:
 //!
 //! 1. Has the data arrived? The rule must opt in to SSE-KMS, and its role must be able to decrypt with A and to encrypt
 //!    with B. See `arrival`.
@@ -54,7 +54,8 @@ use self::uses::Reachable;
 use crate::consumer::Row;
 use crate::copy_result::{CopyEnd, CopyResult};
 use crate::findings::{Findings, Remark, Subject};
-use crate::footnotes::{Flag, Footnotes};
+use crate::flag::Flag;
+use crate::footnotes::Footnotes;
 use crate::kind::Kind;
 use crate::notes::Note;
 use crate::report::{Finding, KeyResult, Status};
@@ -87,8 +88,8 @@ pub(crate) fn states_of_other_regions(inventory: &Inventory, regions: &[Region],
     }))
 }
 
-/// Judges the copies that have an end in the lost Region, and adds their findings to the keys of those ends. Also returns
-/// where each user can use each end's data.
+/// Judges the copies that have an end in the lost Region, and adds their findings to the keys of those ends. Also
+/// returns where each user can use each end's data.
 pub(crate) fn examine(
     scene: &Scene<'_>,
     keys: &mut [KeyResult],

@@ -10,12 +10,13 @@ use keyrum_types::{AliasName, Arn, Region, resource_of};
 
 use crate::copies::warnings::under_default_key;
 use crate::findings::{Diagnosis, Fix, without_key};
-use crate::footnotes::{Flag, Footnotes};
+use crate::flag::Flag;
+use crate::footnotes::Footnotes;
 use crate::kind::Kind;
-use crate::ledger::NotSeen;
 use crate::notes::DataCopy;
 use crate::outage_check::OutageCheck;
 use crate::report::{Cause, Finding, KeyResult, Outage, Status};
+use crate::report_lists::NotSeen;
 use crate::site::Site;
 
 /// The key of a replica secret that names none.

@@ -1,5 +1,6 @@
 //! Tests `keyrum failover check`: its findings for templates, and its agreement with real outages.
 
+mod copies;
 mod deployed;
 mod evidence;
 mod generate;
@@ -7,6 +8,8 @@ mod modules;
 mod mutations;
 mod outages;
 mod plans;
+mod provider;
+mod reports;
 mod templates;
 mod wrong_passes;
 

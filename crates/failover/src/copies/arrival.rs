@@ -83,8 +83,8 @@ impl<'a> Arrival<'a> {
         problems
     }
 
-    /// Returns the problem of the key at the end that the data comes from. A database needs no request, so its key may be
-    /// an AWS managed one that a state names by its ARN.
+    /// Returns the problem of the key at the end that the data comes from. A database needs no request, so its key may
+    /// be an AWS managed one that a state names by its ARN.
     fn problem_of_origin(&self, origin: &End, service: &Service) -> Option<Problem> {
         let problem = self.scene.key_problem(origin, &origin.key)?;
         let is_harmless = service.uses.is_empty() && problem.diagnosis.kind == Kind::UndefinedCopyKey;
@@ -205,7 +205,7 @@ impl<'a> Arrival<'a> {
     ) -> bool {
         let site = self.scene.site_of(stock.end).expect("both ends were found to have a site");
         let request = Request::new(self.scene, (site, stock), role, operation, tail);
-        record.tally(self.holder).principals.insert(&request.actor);
+        record.tally(self.holder).principals.insert(request.actor.id);
 
         let all = Request::open_values([&request].into_iter());
         let verdicts = Vec::from_iter(all.requests.iter().map(|open| request.verdict(open, &all)));

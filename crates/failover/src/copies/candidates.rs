@@ -30,7 +30,8 @@ struct Groups {
     silent: Vec<Group>,
 }
 
-/// What decides a request, apart from the principal and the name of the end: the operation, and the place of each stock.
+/// What decides a request, apart from the principal and the name of the end: the operation, and the place of each
+/// stock.
 type Situation = (Row, GrantOperation, Vec<(Option<Region>, AccountId, EndKey, bool)>);
 
 /// The groups of each situation.
@@ -46,8 +47,8 @@ pub(super) enum Tried {
 }
 
 impl Candidates {
-    /// Passes each group of principals that may use the first of some stocks to `try_group`. Each stock comes with whether
-    /// it is an original, which decides who may take over there.
+    /// Passes each group of principals that may use the first of some stocks to `try_group`. Each stock comes with
+    /// whether it is an original, which decides who may take over there.
     pub(super) fn try_each(
         &mut self,
         scene: &Scene<'_>,

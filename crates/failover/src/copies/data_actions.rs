@@ -44,8 +44,9 @@ impl DataActions {
 
     /// Returns the actions that the AWS managed policy with an ARN allows on every resource, and all that it may allow.
     ///
-    /// Each line of `managed_policies.txt` has a policy's name and its actions. A `?` follows one that it allows only on
-    /// some resources or under a condition. Source: moto 5.2.7, reduced by `xtask/managed_policies.py --data-actions`.
+    /// Each line of `managed_policies.txt` has a policy's name and its actions. A `?` follows one that it allows only
+    /// on some resources or under a condition. Source: moto 5.2.7, reduced by `xtask/managed_policies.py
+    /// --data-actions`.
     pub(crate) fn of_managed_policy(arn: &str, is_listed: bool) -> (Self, Self) {
         static LINES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
             include_str!("managed_policies.txt").lines().filter_map(|it| it.split_once(' ')).collect()

@@ -13,7 +13,7 @@ use super::scene::Scene;
 use super::services::{DataUse, Service, UseKind};
 use super::uses::{Found, Reachable, Standby, UseCheck};
 use crate::consumer::{Row, Shown};
-use crate::footnotes::Flag;
+use crate::flag::Flag;
 use crate::key_check::evidence;
 use crate::notes::{Gap, GapKind, UNSEEN_USERS};
 
@@ -66,8 +66,8 @@ impl<'a> EndCheck<'a> {
         found.reachable
     }
 
-    /// Records why the data may not be at each holder. Returns the holders on which to try the uses, and whether another
-    /// may have the data although that could not be judged.
+    /// Records why the data may not be at each holder. Returns the holders on which to try the uses, and whether
+    /// another may have the data although that could not be judged.
     fn examine_arrivals(&self, record: &mut Record<'_>) -> (Vec<Holder>, bool) {
         // The loss of their common original reports the problems of the other copies, unless only they may take over.
         let has_neighbor = self.holders.iter().any(|holder| holder.copy == holder.via);

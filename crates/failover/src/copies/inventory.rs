@@ -229,8 +229,8 @@ impl Inventory {
         })
     }
 
-    /// Returns whether a key has copies, and none of its consumers needs a user. A database needs none. If the loss of the
-    /// originals is checked too, neither does an end that only receives data: it may be an archive.
+    /// Returns whether a key has copies, and none of its consumers needs a user. A database needs none. If the loss of
+    /// the originals is checked too, neither does an end that only receives data: it may be an archive.
     pub(crate) fn needs_no_user(&self, key: &KeyAt, are_originals_lost: bool) -> bool {
         let Some(consumers) = self.consumers_of(key) else {
             return false;

@@ -9,7 +9,8 @@ use super::scene::Scene;
 use crate::findings::{Diagnosis, Fix, unreachable};
 use crate::kind::Kind;
 use crate::notes::GapCause;
-use crate::report::{Cause, Place};
+use crate::place::Place;
+use crate::report::Cause;
 
 /// A cause, before the gaps and the user's acceptances are applied.
 #[derive(Clone)]

@@ -20,7 +20,8 @@ use super::request::{Request, Verdict};
 use super::scene::Scene;
 use super::services;
 use crate::findings::{Diagnosis, Findings, Fix, Remark, Subject};
-use crate::footnotes::{Flag, Footnotes};
+use crate::flag::Flag;
+use crate::footnotes::Footnotes;
 use crate::gaps::{self, Excuse, KeyUse};
 use crate::notes::Gap;
 use crate::operations::Operations;
@@ -96,7 +97,7 @@ impl<'r> Record<'r> {
         let account = self.scene.inventory.ends[holder.end].account;
         let tally = self.tally(holder);
         for user in users {
-            if !tally.principals.insert(user) {
+            if !tally.principals.insert(user.id) {
                 continue;
             }
             if tally.users.first.len() < LISTED_MAX {
@@ -116,7 +117,7 @@ impl<'r> Record<'r> {
     /// Records a problem that makes a request fail.
     pub(super) fn add_failure(&mut self, holder: Holder, problem: Problem, failure: &Failure<'_>) {
         let tally = self.tally(holder);
-        failure.principals.iter().for_each(|principal| _ = tally.principals.insert(principal));
+        failure.principals.iter().for_each(|principal| _ = tally.principals.insert(principal.id));
         self.settle(holder, problem, Some(failure));
     }
 

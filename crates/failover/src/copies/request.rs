@@ -45,8 +45,8 @@ impl<'a> Stock<'a> {
         Self::shared(end, &end.key, end)
     }
 
-    /// Returns the data that passes between `end` and `other`. If only one of them has a Bucket Key, S3's guide does not
-    /// settle the encryption context.
+    /// Returns the data that passes between `end` and `other`. If only one of them has a Bucket Key, S3's guide does
+    /// not settle the encryption context.
     pub(super) fn shared(end: &'a End, key: &'a EndKey, other: &End) -> Self {
         let (bucket_keys, unknown_bucket_key): (&[bool], _) = match (&end.bucket_key, &other.bucket_key) {
             (Shown::Known(true), Shown::Known(true)) => (&[true], None),
@@ -119,8 +119,8 @@ impl<'a> Request<'a> {
         Self { stock, site, actor, operation, side, variants, is_open, is_undefined_user }
     }
 
-    /// Returns the values that the service leaves open and that can decide one of some requests for one operation. They are
-    /// written for the Region of the first.
+    /// Returns the values that the service leaves open and that can decide one of some requests for one operation. They
+    /// are written for the Region of the first.
     pub(super) fn open_values<'r>(requests: impl Iterator<Item = &'r Self>) -> Probes
     where
         'a: 'r,
@@ -198,8 +198,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Returns whether the key itself allows a request to a user of its account that no file defines. The authorizer denies
-    /// such a user everything, but in AWS it needs no policy of its own.
+    /// Returns whether the key itself allows a request to a user of its account that no file defines. The authorizer
+    /// denies such a user everything, but in AWS it needs no policy of its own.
     fn admits_undefined_user(&self, side: &Side<'_>, probe: &Probe) -> bool {
         let allow = || side.strongest_allow(Layer::Key, self.operation, probe);
         self.is_undefined_user

@@ -8,8 +8,8 @@
 //! | RDS, DocumentDB | The service's own access, from the database's creation | None | |
 //!
 //! Sources: S3 User Guide, "Replicating encrypted objects"; Secrets Manager User Guide, "Secret encryption and
-//! decryption"; DynamoDB Developer Guide, "Encryption at rest usage notes"; Aurora User Guide, "AWS KMS key management";
-//! DocumentDB Developer Guide, "Encrypting Amazon DocumentDB data at rest".
+//! decryption"; DynamoDB Developer Guide, "Encryption at rest usage notes"; Aurora User Guide, "AWS KMS key
+//! management"; DocumentDB Developer Guide, "Encrypting Amazon DocumentDB data at rest".
 
 use keyrum_types::GrantOperation;
 

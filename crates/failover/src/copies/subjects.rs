@@ -102,8 +102,8 @@ impl End {
     }
 }
 
-/// Returns the text with which the name of every end of a row that a pattern matches starts, or `None` if the pattern is
-/// for another service. It is empty if the pattern may match any end.
+/// Returns the text with which the name of every end of a row that a pattern matches starts, or `None` if the pattern
+/// is for another service. It is empty if the pattern may match any end.
 pub(crate) fn name_start(pattern: &str, row: Row) -> Option<&str> {
     let service = Service::of(row)?;
     let Some(arn) = ArnParts::parse(pattern) else {

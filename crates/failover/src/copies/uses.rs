@@ -1,8 +1,8 @@
 //! Decides whether the users of a lost end can use the data at an end that survives.
 //!
-//! A principal is tried if its request to KMS succeeds at the lost end. It must then succeed at one surviving end, itself
-//! or through its standby role. Other copies may be archives. The principal's data action at the lost end decides what a
-//! failure means:
+//! A principal is tried if its request to KMS succeeds at the lost end. It must then succeed at one surviving end,
+//! itself or through its standby role. Other copies may be archives. The principal's data action at the lost end
+//! decides what a failure means:
 //!
 //! | Data action | A denial by KMS | No surviving end allows the action |
 //! |---|---|---|
@@ -169,7 +169,8 @@ impl UseCheck<'_> {
         interests
     }
 
-    /// Returns whether a principal's permission on the key may be for the lost end, although it has no data action there.
+    /// Returns whether a principal's permission on the key may be for the lost end, although it has no data action
+    /// there.
     fn counts_without_action(&self, actor: &Actor) -> bool {
         let (audience, end) = (self.scene.audience, self.lost.end);
         let is_elsewhere = audience.has_somewhere(actor, DataActions::of(self.data_use.actions))
@@ -358,8 +359,8 @@ impl UseCheck<'_> {
     }
 }
 
-/// Returns a value that is smaller the closer a successor comes to serving a use. One that has the data action is the one
-/// that is meant to.
+/// Returns a value that is smaller the closer a successor comes to serving a use. One that has the data action is the
+/// one that is meant to.
 fn rank(successor: &Successor<'_>, verdict: &Verdict) -> (bool, u8) {
     let severity = match &successor.obstacle {
         Some(problem) => 1 + u8::from(problem.breaks()),

@@ -1,7 +1,7 @@
 //! Warns about a replica secret under `aws/secretsmanager` whose original is under a customer's key.
 //!
-//! Such a copy works for the readers of its own account, so the warning affects no status. But it is what AWS chooses if
-//! a replica names no key, and it silently widens who can read the secret.
+//! Such a copy works for the readers of its own account, so the warning affects no status. But it is what AWS chooses
+//! if a replica names no key, and it silently widens who can read the secret.
 
 use keyrum_types::Region;
 

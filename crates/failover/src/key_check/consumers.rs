@@ -22,11 +22,11 @@ use crate::copies::key_names::{EndKey, KeyAt};
 use crate::copies::services::Service;
 use crate::copies::unjudged::{foreign_key, gap};
 use crate::findings::{Diagnosis, Fix, Remark, Subject};
-use crate::footnotes::Flag;
+use crate::flag::Flag;
 use crate::kind::Kind;
-use crate::ledger::NotSeen;
 use crate::notes::{GapCause, Source};
 use crate::report::Cause;
+use crate::report_lists::NotSeen;
 
 static NO_CONSUMERS: KeyConsumers = KeyConsumers { ends: BTreeSet::new(), bystanders: Vec::new() };
 

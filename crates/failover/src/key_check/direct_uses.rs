@@ -151,7 +151,8 @@ impl<'s> KeyCheck<'s> {
         }
     }
 
-    /// Returns each reason why the uses of a principal and its peers are not covered, with the affected ones among them.
+    /// Returns each reason why the uses of a principal and its peers are not covered, with the affected ones among
+    /// them.
     fn uncovered_uses(
         &self,
         principal: &PrincipalUses<'_>,
@@ -310,7 +311,7 @@ impl<'s> KeyCheck<'s> {
                 format!(
                     "No loaded resource of {service} names the key, so the check cannot tell whether it has a copy."
                 ),
-                "Add the state or template that has that resource, or remove the permission. Or use --accept-principal.",
+                "Add the file that has that resource, or remove the permission. Or use --accept-principal.",
             ),
         };
         let (problem, fix) = (Some(format!("has no replica, and {problem}")), Fix::Text(fix.to_owned()));
@@ -318,8 +319,8 @@ impl<'s> KeyCheck<'s> {
     }
 }
 
-/// Returns whether a direct call that the authorizer allows may really be a principal's. The policies of one that no file
-/// defines are only assumed, so the key itself must admit it, and not as one of its administrators.
+/// Returns whether a direct call that the authorizer allows may really be a principal's. The policies of one that no
+/// file defines are only assumed, so the key itself must admit it, and not as one of its administrators.
 fn may_call_directly(side: &Side<'_>) -> bool {
     let admits = |(rule, named): &(Rc<Rule>, PrincipalMatch)| {
         let is_named = *named > PrincipalMatch::Account || rule.condition_keys().any(|key| key == "aws:principalarn");
@@ -341,7 +342,8 @@ fn operations_of<'u>(uses: impl Iterator<Item = &'u Use>) -> Operations {
     uses.flat_map(|usage| usage.operations.iter()).collect()
 }
 
-/// Returns whether a rule is written for this key and this principal, and is no permission on `*` or for a whole account.
+/// Returns whether a rule is written for this key and this principal, and is no permission on `*` or for a whole
+/// account.
 fn names_key_or_caller(rule: &Rule, named: PrincipalMatch) -> bool {
     match rule.layer {
         Layer::Identity => rule.key_ids.is_some(),
