@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use keyrum_authz::matches_wildcards;
 use keyrum_types::text::shell_quote;
 
-use crate::footnotes::{Flag, Footnotes};
+use crate::flag::Flag;
+use crate::footnotes::Footnotes;
 use crate::notes::{Gap, GapKind};
 use crate::selection::{CheckError, Request};
 use crate::site::root_of_unnamed_role;

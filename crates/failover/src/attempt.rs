@@ -30,6 +30,13 @@ pub(crate) struct PrincipalUses<'s> {
     pub(crate) peers: Vec<Rc<Actor>>,
 }
 
+impl PrincipalUses<'_> {
+    /// Returns the principal and its peers.
+    pub(crate) fn everyone(&self) -> impl Iterator<Item = &Actor> {
+        [&self.comparison.lost.actor].into_iter().chain(&self.peers).map(Rc::as_ref)
+    }
+}
+
 /// A use, with the name by which it refers to the key.
 pub(crate) struct Attempt<'a> {
     pub(crate) comparison: &'a Comparison<'a>,

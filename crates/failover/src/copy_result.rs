@@ -3,6 +3,7 @@
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
+use crate::principal_set::PrincipalSet;
 use crate::report::Status;
 
 /// What one outage does to a copy that has an end in the lost Region.
@@ -22,6 +23,9 @@ pub struct CopyResult {
     pub summary: String,
     /// Indexes into [`Outage::findings`](crate::Outage::findings).
     pub findings: Vec<usize>,
+    /// The users of the data, and the role that copies it.
+    #[serde(skip)]
+    pub(crate) principals: PrincipalSet,
 }
 
 /// One end of a copy.

@@ -12,9 +12,11 @@ use crate::interner::Interner;
 use crate::kind::Kind;
 use crate::notes::{Gap, Source};
 use crate::operations::Operations;
+use crate::place::Place;
+use crate::principal_set::PrincipalSet;
 use crate::probe::Probe;
 use crate::regional_key::RegionalKey;
-use crate::report::{Cause, Example, Finding, Outage, Place, Status};
+use crate::report::{Cause, Example, Finding, Outage, Status};
 use crate::site::{Actor, UNNAMED_ROLE, label};
 use crate::text::{actions, capitalize, list_with_more};
 use crate::values::OTHER_ACCOUNT;
@@ -146,6 +148,20 @@ pub(crate) struct Failure<'a> {
     pub(crate) probe: Option<&'a Probe>,
 }
 
+/// What a finding about a consumer or a copy of data affects.
+#[derive(Default)]
+pub(crate) struct Subject<'a> {
+    /// The name by which `--accept-gap` accepts it. Empty if it has none.
+    pub(crate) name: &'a str,
+    pub(crate) source: Option<&'a Source>,
+    /// The ARNs of the keys in the lost Region.
+    pub(crate) keys: &'a [String],
+    /// The account whose principals are named without it.
+    pub(crate) account: Option<AccountId>,
+    pub(crate) principals: &'a [Rc<Actor>],
+    pub(crate) operations: Operations,
+}
+
 /// Everything that one diagnosis affects.
 #[derive(Default)]
 struct Affected {
@@ -154,8 +170,7 @@ struct Affected {
     keys: BTreeSet<String>,
     /// The accounts of the keys.
     accounts: BTreeSet<AccountId>,
-    /// A bitmap of the principals' IDs.
-    principals: Vec<u64>,
+    principals: PrincipalSet,
     operations: Operations,
     /// The values that the fix lists.
     values: BTreeSet<String>,
@@ -165,28 +180,15 @@ struct Affected {
 }
 
 impl Affected {
-    /// Adds a principal, and returns whether it is new.
-    fn add_principal(&mut self, actor: &Actor) -> bool {
-        let word = actor.id / 64;
-        let bit = 1 << (actor.id % 64);
-        if self.principals.len() <= word {
-            self.principals.resize(word + 1, 0);
-        }
-        let is_new = self.principals[word] & bit == 0;
-        self.principals[word] |= bit;
-        is_new
-    }
-
     /// Returns the labels of at most `limit` principals, and the number of the others.
     fn principal_labels(&self, interner: &Interner, limit: usize) -> (Vec<String>, usize) {
         let account = self.accounts.first().copied().filter(|_| self.accounts.len() == 1);
-        let ids = (0..self.principals.len() * 64).filter(|id| self.principals[id / 64] & (1 << (id % 64)) != 0);
-        let mut labels = Vec::from_iter(ids.take(limit).map(|id| label(&interner.principal_name(id), account)));
+        let ids = self.principals.ids().take(limit);
+        let mut labels = Vec::from_iter(ids.map(|id| label(&interner.principal_name(id), account)));
         // Put root users last, because a sentence shortens a long list from the end.
         labels.sort_by(|one, other| (one.ends_with(":root"), one).cmp(&(other.ends_with(":root"), other)));
 
-        let total: u32 = self.principals.iter().map(|word| word.count_ones()).sum();
-        let unlisted = total as usize - labels.len();
+        let unlisted = self.principals.len() - labels.len();
         (labels, unlisted)
     }
 }
@@ -206,9 +208,9 @@ impl Findings {
         let Failure { regional, actor, .. } = *failure;
         let affected = self.affected_by(diagnosis, remark);
         let is_new_key = !affected.keys.contains(&regional.arn) && affected.keys.insert(regional.arn.clone());
-        let is_new_principal = affected.add_principal(actor);
+        let is_new_principal = affected.principals.insert(actor.id);
         for peer in failure.peers {
-            affected.add_principal(peer);
+            affected.principals.insert(peer.id);
         }
 
         // Keep the few examples varied: take one only from a key or a principal that is new to the finding.
@@ -232,6 +234,20 @@ impl Findings {
         let affected = self.affected_by(diagnosis, Remark::default());
         affected.keys.extend(key_arn.map(str::to_owned));
         affected.gap = gap.map(|gap| (gap.name.clone(), gap.source.clone()));
+        affected.index
+    }
+
+    /// Records a cause that concerns a consumer or a copy, and returns the index of its finding. The diagnosis must have
+    /// a `problem`.
+    pub(crate) fn add_about(&mut self, diagnosis: Diagnosis, remark: Remark, subject: &Subject<'_>) -> usize {
+        let affected = self.affected_by(diagnosis, remark);
+        affected.keys.extend(subject.keys.iter().cloned());
+        affected.accounts.extend(subject.account);
+        subject.principals.iter().for_each(|actor| _ = affected.principals.insert(actor.id));
+        affected.operations |= subject.operations;
+        if !subject.name.is_empty() {
+            affected.gap = Some((subject.name.to_owned(), subject.source.cloned()));
+        }
         affected.index
     }
 

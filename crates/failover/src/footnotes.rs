@@ -2,39 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_authz::matches_wildcards;
 use keyrum_types::text::{count, shell_quote};
 
+use crate::flag::Flag;
 use crate::notes::Gap;
 use crate::report::Finding;
+use crate::report_lists::NotSeen;
 use crate::selection::Selection;
 use crate::site::label;
 use crate::text::full_list;
 
-/// A flag with which the user accepts failures.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Flag {
-    Key,
-    Alias,
-    Principal,
-    Gap,
-}
-
-impl Flag {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Key => "--accept-key",
-            Self::Alias => "--accept-alias",
-            Self::Principal => "--accept-principal",
-            Self::Gap => "--accept-gap",
-        }
-    }
-}
+/// The most unjudged consumers that the text names.
+const CONSUMERS_MAX: usize = 10;
 
 /// The notes of all outages.
 #[derive(Default)]
 pub(crate) struct Footnotes {
+    /// The assumptions of the verdicts, and the limits of their scope.
     pub(crate) sentences: BTreeSet<String>,
+    /// The entries that only the report's complete list has.
+    pub(crate) not_seen: BTreeSet<NotSeen>,
+    /// The names of the resources that name a key, but whose use of it is not judged.
+    pub(crate) unjudged_consumers: BTreeSet<String>,
+    /// The reasons for the acceptances, and the warnings about unused ones.
+    pub(crate) about_acceptances: Vec<String>,
     /// The names of the gaps that are left to a check after the apply.
     pub(crate) deferred: BTreeSet<String>,
     /// The number of resource grants that need not fail over.
@@ -61,15 +52,16 @@ impl Footnotes {
         notes
     }
 
-    /// Warns about each selector of `--accept-gap` that is no gap, and that has accepted nothing.
-    pub(crate) fn warn_about_closed_gaps(&mut self, selection: &Selection) {
-        let accepted = self.accepted.get(&Flag::Gap);
-        for selector in &selection.closed_gaps {
-            if !accepted.into_iter().flatten().any(|name| matches_wildcards(selector, name)) {
-                let name = shell_quote(selector);
-                self.sentences
-                    .insert(format!("Warning: --accept-gap {name} has no effect, because that is not a gap."));
-            }
+    /// Returns everything that a flag has kept out of the findings.
+    pub(crate) fn accepted(&self) -> impl Iterator<Item = (Flag, &String)> {
+        self.accepted.iter().flat_map(|(flag, names)| names.iter().map(|name| (*flag, name)))
+    }
+
+    /// Returns the known failures that are accepted together with a name.
+    pub(crate) fn excused_by(&self, flag: Flag, name: &str) -> Vec<String> {
+        match (flag, self.excused.get(name)) {
+            (Flag::Gap, Some(failures)) => failures.iter().cloned().collect(),
+            _ => Vec::new(),
         }
     }
 
@@ -119,12 +111,20 @@ impl Footnotes {
             lines
                 .extend((!listed.is_empty()).then(|| format!("Accepted with {}: {}.", flag.name(), full_list(listed))));
         }
+        lines.extend(self.about_acceptances.iter().cloned());
 
         if self.resource_grants > 0 {
             lines.push(format!(
                 "{} of EBS or RDS need not fail over: CreateGrant survives, so a standby volume or database gets its own.",
                 count(self.resource_grants, "grant", "grants")
             ));
+        }
+        if !self.unjudged_consumers.is_empty() {
+            let mut names = Vec::from_iter(self.unjudged_consumers.iter().take(CONSUMERS_MAX).cloned());
+            if self.unjudged_consumers.len() > CONSUMERS_MAX {
+                names.push(format!("{} more", self.unjudged_consumers.len() - CONSUMERS_MAX));
+            }
+            lines.push(format!("These name a key, but their data was not followed: {}.", full_list(names)));
         }
         lines.extend(self.sentences.iter().cloned());
         lines

@@ -18,6 +18,8 @@
 //! Decrypt if each covers both or neither. The authorizer decides the same for all, so `operations.first()` represents
 //! the class. A principal's classes do not overlap, and GetPublicKey and DescribeKey each have their own.
 
+pub(crate) mod consumers;
+mod direct_uses;
 pub(crate) mod evidence;
 mod failures;
 mod guardrails;
@@ -38,15 +40,17 @@ use crate::compare::{Cache, Comparison};
 use crate::diagnose::doubt::unseen_callers;
 use crate::diagnose::key::{not_imported, unusable};
 use crate::findings::{Failure, Findings, Remark};
-use crate::footnotes::{Flag, Footnotes};
+use crate::flag::Flag;
+use crate::footnotes::Footnotes;
 use crate::gaps::{self, KeyGaps, KeyUse};
 use crate::notes::Gap;
 use crate::operations::Operations;
 use crate::outage_check::OutageCheck;
+use crate::place::Place;
 use crate::policy_names::names_of;
 use crate::regional_key::RegionalKey;
 use crate::regional_values::translate;
-use crate::report::{Cause, KeyResult, Place};
+use crate::report::{Cause, KeyResult};
 use crate::side::Side;
 use crate::site::{Actor, unnamed_role_arn};
 use crate::unseen_callers::unproven;
@@ -129,7 +133,7 @@ impl<'s> KeyCheck<'s> {
     /// Records the key's findings and notes, and returns its entry in the report.
     pub(crate) fn run(&self, cache: &mut Cache, findings: &mut Findings, notes: &mut Footnotes) -> KeyResult {
         let mut chosen = self.candidates();
-        chosen.retain(|principal| self.outage.selection.includes_principal(&principal.actor.name));
+        chosen.retain(|principal| self.outage.tries_keys_with(&principal.actor));
 
         let principals = self.principals_with_uses(chosen, cache);
         self.add_notes(&principals, &mut notes.sentences);
@@ -255,7 +259,9 @@ impl<'s> KeyCheck<'s> {
         let key = self.lost.key;
         let is_in_use = !principals.is_empty();
 
-        let mut attempts = self.attempts(principals);
+        // If copies take the place of a replica, there is no survivor on which to attempt anything.
+        let is_copied = self.relies_on_copies();
+        let mut attempts = if is_copied { Vec::new() } else { self.attempts(principals) };
         let granting_regions = self.settle_resource_grants(&mut attempts, &mut record);
 
         // Find the survivor that fails the fewest of all attempts. A tie goes to one without an obstacle.
@@ -266,9 +272,14 @@ impl<'s> KeyCheck<'s> {
         let best = self.survivors.iter().min_by_key(|survivor| (failure_count(survivor), survivor.obstacle.is_some()));
 
         // Record what fails, and then what may fail although no attempt shows it.
-        self.add_failures(&attempts, best, &mut record);
-        self.add_failures_under_any_policy(&mut record);
-        self.add_unseen_callers(best, &mut record);
+        if is_copied {
+            self.add_direct_uses(principals, &mut record);
+        } else {
+            self.add_failures(&attempts, best, &mut record);
+            self.add_failures_under_any_policy(&mut record);
+            self.add_unseen_callers(best, &mut record);
+        }
+        self.add_consumers(principals, is_copied, &mut record);
         self.add_total_denial(principals, &mut record);
         let has_gap = self.add_gaps(is_in_use, &mut record);
         self.add_unseen_users(principals, &mut record);
@@ -291,9 +302,12 @@ impl<'s> KeyCheck<'s> {
                 && granting_regions.as_ref().is_none_or(|regions| regions.contains(&survivor.regional.region()))
                 && (is_narrowed || unproven(&self.lost, &[&survivor.regional], self.operations).is_empty())
         });
-        let serving_regions = Vec::from_iter(serving_all.map(|survivor| survivor.regional.region().clone()));
+        let mut serving_regions = Vec::from_iter(serving_all.map(|survivor| survivor.regional.region().clone()));
+        if is_copied && !has_gap && record.finding_indexes.is_empty() && record.accepted_by.is_empty() {
+            serving_regions = self.regions_with_all_copies();
+        }
         let users = self.users(principals);
-        let (status, summary) = self.verdict_without_findings(&users, &serving_regions, &record);
+        let (status, summary) = self.verdict_without_findings(&users, &serving_regions, is_copied, &record);
         KeyResult {
             arn: self.lost.arn.clone(),
             key_id: key.id.to_string(),
@@ -302,8 +316,10 @@ impl<'s> KeyCheck<'s> {
             status,
             summary,
             users,
+            is_copied,
             survivors: serving_regions,
             findings: record.finding_indexes.into_iter().collect(),
+            principals: principals.iter().flat_map(PrincipalUses::everyone).map(|actor| actor.id).collect(),
         }
     }
 

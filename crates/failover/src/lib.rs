@@ -14,6 +14,8 @@
 //! 4. `key_check` adds the key state, the material and the aliases, and finds the uses that survive nowhere.
 //! 5. `diagnose` names their causes, and `findings` merges equal causes.
 //!
+//! `copies` then follows the data that services copy to another Region, under that Region's key.
+//!
 //! Invariants:
 //! - Only `permit_key` and `check_state` say whether a request succeeds. This crate reads rules only to choose requests
 //!   and to word causes.
@@ -24,18 +26,20 @@
 //! - A key that leaves access to IAM passes only if one of its users is loaded. See `key_check::evidence`.
 //! - Whatever a loader has skipped and could matter is unchecked too. See `notes` and `gaps`.
 
+mod acceptances;
 mod attempt;
 mod clients;
 mod cohorts;
 mod compare;
 pub mod consumer;
 mod control_policies;
+mod copies;
 mod copy_result;
-mod data_copies;
 mod derive;
 mod diagnose;
 mod doubt;
 mod findings;
+mod flag;
 mod footnotes;
 mod gaps;
 mod guessed_accounts;
@@ -43,6 +47,7 @@ mod holder_paths;
 mod interner;
 mod key_check;
 mod kind;
+mod ledger;
 mod listed_policies;
 mod managed_policies;
 mod notes;
@@ -50,49 +55,63 @@ mod operations;
 mod origins;
 mod outage_check;
 mod outside_accounts;
+mod place;
 mod placeholders;
 mod policy_names;
+mod principal_set;
 mod probe;
+mod provenance;
 mod recorded;
 mod regional_key;
 mod regional_values;
 mod report;
+mod report_lists;
 mod resource_grants;
+mod role_kinds;
 mod rule;
 mod selection;
 mod side;
 mod site;
 mod split_regions;
+mod stored_copies;
 mod supposed_roles;
 mod table;
 mod test_report;
 mod text;
 mod unexercised;
+mod unknown_values;
 mod unseen_callers;
 mod users;
 mod value_source;
 mod values;
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use keyrum_server::client_context::ClientCondition;
 use keyrum_state::{Stacks, State};
 use keyrum_types::{Region, UnixMillis};
 
+pub use control_policies::restricts_examined_operations;
 pub use copy_result::{CopyEnd, CopyResult};
+pub use flag::Flag;
 pub use notes::{
     DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PREDICTED_POLICIES, Source,
     UnknownValue,
 };
+pub use place::Place;
 pub use probe::Probe;
+pub use provenance::Provenance;
 pub use recorded::RecordedCalls;
-pub use report::{Cause, Example, Finding, KeyResult, Outage, Place, Report, Status, Unreachable};
+pub use report::{Cause, Example, Finding, KeyResult, Outage, Report, Status, Unreachable};
+pub use report_lists::{Accepted, Judged, JudgedKind, Member, NotSeen, NotSeenKind};
 pub use selection::{CheckError, Request};
 pub use test_report::{Difference, FailedCall, compare_members};
 
 use footnotes::Footnotes;
 use gaps::Gaps;
 use interner::Interner;
+use ledger::Ledger;
 use origins::Origins;
 use outage_check::OutageCheck;
 use placeholders::Placeholders;
@@ -125,34 +144,18 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let stacks =
         cluster.states.iter().map(State::stacks).max_by_key(|stacks| stacks.iter().count()).unwrap_or(&no_stacks);
     let loader_notes = Vec::from_iter(Note::all_in(stacks));
-    let mut loaded_gaps = cluster.gaps.clone();
-    let mut detached = Vec::new();
-    let mut copies = Vec::new();
-    let mut listed = Vec::new();
-    let loaded = stacks.iter().filter(|entry| !Note::is_entry(entry) && !entry.logical_id.is_empty());
-    let mut resources = Vec::from_iter(loaded.flat_map(|entry| [&entry.logical_id, &entry.arn]));
-    for note in &loader_notes {
-        match note {
-            Note::Gap(gap) | Note::EmptyFile(gap) => loaded_gaps.push(gap.clone()),
-            Note::DetachedPolicy(policy) => detached.push(policy.clone()),
-            Note::DataCopy(copy) => {
-                copies.push(copy);
-                resources.push(&copy.resource);
-            }
-            Note::PossibleGap { name } => resources.push(name),
-            Note::ListedPolicies(policies) => listed.push((policies, listed_policies::gap(policies, stacks))),
-            Note::Origin(_)
-            | Note::InventedKeyId { .. }
-            | Note::UndefinedKey(_)
-            | Note::GuessedAccount(_)
-            | Note::Consumer(_)
-            | Note::WithoutConsumers { .. }
-            | Note::PredictedPolicies => {}
-        }
-    }
+    let Sorted { mut loaded_gaps, mut detached, stored_copies, listed, mut resources } = sort(&loader_notes, stacks);
+    loaded_gaps.splice(..0, cluster.gaps.iter().cloned());
     loaded_gaps.extend(holder_paths::resolve(&cluster.states, &mut detached));
 
-    let mut states = cluster.states.clone();
+    // Join the consumers. A Region that has only an end of a copy can be lost too.
+    let inventory = copies::join::join(&loader_notes, &cluster.states);
+    let further_names = inventory.further_names();
+    resources.extend(&further_names);
+    let others = copies::states_of_other_regions(&inventory, &cluster.regions, &cluster.states);
+    let regions = Vec::from_iter(cluster.regions.iter().chain(others.iter().map(State::region)).cloned());
+
+    let mut states = [cluster.states.clone(), others].concat();
     let mut placeholders = Placeholders::default();
     for state in &mut states {
         placeholders.add_to(state, &detached);
@@ -161,7 +164,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let widened = placeholders.widened(&states);
 
     // Resolve what to check.
-    let lost_regions = request.lost_regions(&cluster.regions, &loaded_gaps)?;
+    let lost_regions = request.lost_regions(&regions, &loaded_gaps)?;
     let interner = Interner::default();
     let context = if request.client_context.is_empty() { &cluster.client_context } else { &request.client_context };
     let site = |state| Site::new(state, cluster.now, context, &interner);
@@ -195,23 +198,27 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
         // Check its uses in the *targets*, the Regions that may take over: `request.to`, or else all the others.
         let is_target = |region: &&Region| *region != lost && request.to.as_ref().is_none_or(|to| to == *region);
         let is_down = |region: &&Region| cluster.unreachable.iter().any(|down| down.region == **region);
-        let (down, up): (Vec<_>, Vec<_>) = cluster.regions.iter().filter(is_target).partition(is_down);
+        let (down, up): (Vec<_>, Vec<_>) = regions.iter().filter(is_target).partition(is_down);
         unusable.extend(down.iter().copied());
+        let excluded = regions.iter().filter(|region| *region != lost && !is_target(region) && !is_down(region));
 
         let outage_check = OutageCheck {
             needs: split_regions::Needs::new(up.len()),
             lost: site,
             survivors: up.into_iter().filter_map(site_of).collect(),
+            excluded: excluded.filter_map(site_of).collect(),
             unreachable: down,
             to: request.to.as_ref(),
             selection: &selection,
             calls: &cluster.calls,
             gaps: &gaps,
             placeholders: &placeholders,
+            inventory: &inventory,
+            audience: OnceCell::new(),
         };
         let mut outage = outage_check.run(&mut notes);
         outage_check.add_widened_failures(&widened_sites, &widened.placeholders, &mut outage);
-        data_copies::examine(&copies, &outage_check, &mut outage, &mut notes);
+        stored_copies::examine(&stored_copies, &outage_check, &mut outage, &mut notes);
         listed_policies::examine(&listed, &outage_check, &mut outage);
         split_regions::examine(&outage_check, &mut outage, &mut notes);
         outages.push(outage);
@@ -227,13 +234,59 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     }
 
     notes.sentences.extend(cluster.calls.gap.clone());
-    notes.warn_about_closed_gaps(&selection);
-    Ok(build_report(cluster, &unusable, outages, &notes, &Origins::new(stacks, &loader_notes)))
+    notes.sentences.extend(copies::note_about_exports(&loader_notes));
+    notes.about_acceptances = selection.acceptances.lines(&notes, &all_gaps);
+    let mut report = build_report(cluster, &regions, &unusable, outages, &notes, &Origins::new(stacks, &loader_notes));
+    Ledger { sites: &sites, interner: &interner, gaps: &all_gaps, selection: &selection, notes: &notes }
+        .add_to(&mut report);
+    Ok(report)
+}
+
+/// The loader's notes, by what the check does with them.
+struct Sorted<'n> {
+    loaded_gaps: Vec<Gap>,
+    detached: Vec<DetachedPolicy>,
+    stored_copies: Vec<&'n DataCopy>,
+    listed: Vec<(&'n ListedPolicies, Gap)>,
+    /// The names that `--accept-gap` may match, even if they are not gaps.
+    resources: Vec<&'n String>,
+}
+
+fn sort<'n>(notes: &'n [Note], stacks: &'n Stacks) -> Sorted<'n> {
+    let mut loaded_gaps = Vec::new();
+    let mut detached = Vec::new();
+    let mut stored_copies = Vec::new();
+    let mut listed = Vec::new();
+    let loaded = stacks.iter().filter(|entry| !Note::is_entry(entry) && !entry.logical_id.is_empty());
+    let mut resources = Vec::from_iter(loaded.flat_map(|entry| [&entry.logical_id, &entry.arn]));
+    for note in notes {
+        match note {
+            Note::Gap(gap) | Note::EmptyFile(gap) => loaded_gaps.push(gap.clone()),
+            Note::DetachedPolicy(policy) => detached.push(policy.clone()),
+            Note::DataCopy(copy) => {
+                stored_copies.push(copy);
+                resources.push(&copy.resource);
+            }
+            Note::Consumer(consumer) => {
+                resources.extend(consumer.links.iter().map(|link| &link.address).chain([&consumer.address]));
+            }
+            Note::PossibleGap { name } => resources.push(name),
+            Note::ListedPolicies(policies) => listed.push((policies, listed_policies::gap(policies, stacks))),
+            Note::Origin(_)
+            | Note::InventedKeyId { .. }
+            | Note::UndefinedKey(_)
+            | Note::GuessedAccount(_)
+            | Note::WithoutConsumers { .. }
+            | Note::PredictedPolicies => {}
+        }
+    }
+    Sorted { loaded_gaps, detached, stored_copies, listed, resources }
 }
 
 /// Returns the report of some outages. `unusable` has the Regions that the check needed, but could not use.
 fn build_report(
     cluster: &Cluster,
+    regions: &[Region],
     unusable: &BTreeSet<&Region>,
     outages: Vec<Outage>,
     notes: &Footnotes,
@@ -243,11 +296,15 @@ fn build_report(
     let needed_but_down = cluster.unreachable.iter().filter(|down| unusable.contains(&down.region));
     let mut report = Report {
         result: Status::Ok,
-        regions: cluster.regions.clone(),
+        regions: regions.to_vec(),
         unreachable: needed_but_down.cloned().collect(),
         outages,
         deferred: notes.deferred.iter().cloned().collect(),
         notes: notes.lines(),
+        judged: Vec::new(),
+        accepted: Vec::new(),
+        not_seen: Vec::new(),
+        provenance: None,
         text: String::new(),
     };
     for finding in report.findings_mut() {

@@ -12,7 +12,8 @@ use crate::findings::{Diagnosis, Fix, without_key};
 use crate::kind::Kind;
 use crate::notes::{Gap, GapKind, ListedPolicies};
 use crate::outage_check::OutageCheck;
-use crate::report::{Cause, Finding, Outage, Place, Status};
+use crate::place::Place;
+use crate::report::{Cause, Finding, Outage, Status};
 use crate::site::{Actor, label};
 use crate::text::full_list;
 

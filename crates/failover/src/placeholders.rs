@@ -20,7 +20,7 @@ use crate::findings::Remark;
 use crate::interner::Interner;
 use crate::managed_policies::UnevaluatedPolicy;
 use crate::notes::DetachedPolicy;
-use crate::report::Place;
+use crate::place::Place;
 use crate::rule::{Layer, Rule};
 use crate::supposed_roles::{ASSUMED_POLICY, new_role};
 

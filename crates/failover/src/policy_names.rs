@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use keyrum_state::State;
 use keyrum_types::{AccountId, PrincipalName, key_arn, key_id_of, resource_of};
 
-use crate::report::Place;
+use crate::place::Place;
 use crate::site::Site;
 
 /// Returns the name that the report advises for the policy at a place.

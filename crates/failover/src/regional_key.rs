@@ -11,7 +11,7 @@ use keyrum_authz::{NamedPrincipal, PrincipalMatch, default_policy, match_grant_p
 use keyrum_state::{Caller, GrantPrincipal, Key, grantee_names};
 use keyrum_types::{AccountId, GrantId, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, key_arn};
 
-use crate::report::Place;
+use crate::place::Place;
 use crate::rule::{Body, Layer, Rule};
 use crate::site::{Actor, Policies, Site};
 use crate::values::{OTHER_ACCOUNT, matching_text};
@@ -57,7 +57,7 @@ impl<'s> RegionalKey<'s> {
 
         let policy = key.policy.clone().unwrap_or_else(|| default_policy(region, key.account).into());
         let title = format!("the key policy in {region}");
-        let mut rules = Rule::of_policy(&policy, Layer::Key, &Place::of(&arn), &title, site.interner);
+        let mut rules = site.rules_of(&policy, Layer::Key, &Place::of(&arn), &title);
 
         let first_grant = rules.len();
         let mut grants_by_grantee = HashMap::<_, Vec<_>>::new();
@@ -139,8 +139,7 @@ impl<'s> RegionalKey<'s> {
 
     /// Returns the key's name in a report: its first alias, or else its logical ID, or else its ID.
     pub(crate) fn name(&self) -> String {
-        let name = self.aliases.first().map(String::as_str).or_else(|| self.site.state.stacks().logical_id(&self.arn));
-        name.map_or_else(|| self.key.id.to_string(), str::to_owned)
+        self.site.name_of(self.key)
     }
 
     /// Returns the key's name in a sentence, such as `the replica in eu-west-1`.

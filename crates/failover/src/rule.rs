@@ -15,7 +15,7 @@ use keyrum_types::{AccountId, ArnParts, GrantOperation, KeyId, key_id_of};
 
 use crate::interner::{Interner, ResourcesId, TermsId};
 use crate::operations::Operations;
-use crate::report::Place;
+use crate::place::Place;
 
 /// The part of authorization to which a rule belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -21,10 +21,10 @@ use crate::clients::Clients;
 use crate::control_policies::ControlRules;
 use crate::interner::Interner;
 use crate::managed_policies::UnevaluatedPolicy;
-use crate::report::Place;
+use crate::place::Place;
+use crate::role_kinds;
 use crate::rule::{Layer, Rule};
 use crate::supposed_roles::unnamed_role;
-use crate::users;
 
 /// The name of the session through which a role acts. It stands for any name that no rule tests.
 const SESSION: &str = crate::values::OTHER;
@@ -32,7 +32,7 @@ const SESSION: &str = crate::values::OTHER;
 /// The name of the *unnamed role*, which stands for an account's unknown callers if a Deny stops its root user.
 pub(crate) const UNNAMED_ROLE: &str = "any-unnamed";
 
-/// The rules of managed policies, by the policy's ARN and the layer in which it is used.
+/// The rules of policies, by the ARN of the managed policy or the key, and the layer in which the policy is used.
 type RulesByPolicy = BTreeMap<(String, Layer), Vec<Rc<Rule>>>;
 
 /// A Region's state, with the principals that have been looked up in it.
@@ -48,8 +48,9 @@ pub(crate) struct Site<'s> {
     without_guardrails: OnceCell<State>,
     /// The cache of [`Self::actor`], by name.
     actors: RefCell<HashMap<String, Rc<Actor>>>,
-    /// The cache of [`Self::rules_of`] for managed policies, which thousands of roles can share.
-    managed_rules: RefCell<RulesByPolicy>,
+    /// The cache of [`Self::rules_of`] for managed policies, which thousands of roles can share, and for key policies,
+    /// which every outage reads.
+    shared_rules: RefCell<RulesByPolicy>,
 }
 
 /// What the authorizer uses as a principal's identity policies.
@@ -114,7 +115,7 @@ impl<'s> Site<'s> {
             context,
             without_guardrails: OnceCell::new(),
             actors: RefCell::default(),
-            managed_rules: RefCell::default(),
+            shared_rules: RefCell::default(),
         }
     }
 
@@ -142,6 +143,13 @@ impl<'s> Site<'s> {
     pub(crate) fn aliases_of(&self, key: &Key) -> impl Iterator<Item = &'s AliasName> {
         let page_marker = None;
         self.state.aliases_of(key.reference(), page_marker).map(|(name, _)| name)
+    }
+
+    /// Returns a key's name in the report: its first alias, or else its logical ID, or else its ID.
+    pub(crate) fn name_of(&self, key: &Key) -> String {
+        let logical_id = || self.state.stacks().logical_id(&keyrum_types::key_arn(self.region(), key.account, key.id));
+        let name = self.aliases_of(key).next().map(AliasName::as_str).or_else(logical_id);
+        name.map_or_else(|| key.id.to_string(), str::to_owned)
     }
 
     pub(crate) fn grants_on(&self, key: &Key) -> impl Iterator<Item = &'s Arc<Grant>> {
@@ -263,7 +271,7 @@ impl<'s> Site<'s> {
                 let trust = role.trust.parsed(keyrum_authz::PolicyKind::Trust).map_or_default(|it| it.statements());
                 // Any statement about tagging counts, even a Deny. A wrong `true` only makes the check more cautious.
                 actor.may_tag_sessions = trust.iter().any(|statement| statement.covers_action("sts:tagsession"));
-                actor.is_copying_role = users::trusts_only_copying_services(trust);
+                actor.is_copying_role = role_kinds::trusts_only_copying_services(trust);
                 (role.arn(partition), &role.policies, &role.boundary, &role.iam)
             }
             _ => return,
@@ -289,17 +297,17 @@ impl<'s> Site<'s> {
             }
         }
 
-        actor.is_administrator = users::is_administrator(&actor.rules, partition, account);
+        actor.is_administrator = role_kinds::is_administrator(&actor.rules, partition, account);
         self.add_boundary(actor, &owner, boundary.as_ref(), iam);
     }
 
-    /// Returns the rules of a principal's policy at `place`.
-    fn rules_of(&self, document: &StoredPolicy, layer: Layer, place: &Place, title: &str) -> Vec<Rc<Rule>> {
+    /// Returns the rules of a principal's or a key's policy at `place`.
+    pub(crate) fn rules_of(&self, document: &StoredPolicy, layer: Layer, place: &Place, title: &str) -> Vec<Rc<Rule>> {
         let parse = || Rule::of_policy(document, layer, place, title, self.interner);
-        if !place.arn.contains(":policy/") {
+        if layer != Layer::Key && !place.arn.contains(":policy/") {
             return parse();
         }
-        self.managed_rules.borrow_mut().entry((place.arn.clone(), layer)).or_insert_with(parse).clone()
+        self.shared_rules.borrow_mut().entry((place.arn.clone(), layer)).or_insert_with(parse).clone()
     }
 
     /// Adds the rules of the permissions boundary, if it has a document. `owner` is the ARN of the user or role.

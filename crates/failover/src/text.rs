@@ -2,10 +2,9 @@
 //!
 //! The text has a summary for each lost Region, such as "If us-east-1 is lost, 1 of 3 keys breaks.", and then its `table`.
 
-use keyrum_types::escape_for_terminal;
 use keyrum_types::text::count;
+use keyrum_types::{Region, escape_for_terminal};
 
-use crate::kind::Kind;
 use crate::report::{Cause, Finding, Outage, Report, Status};
 
 /// The most names that a sentence lists.
@@ -38,17 +37,18 @@ impl Report {
         self.result = statuses.chain(self.unreachable.iter().map(|_| Status::Unchecked)).min().unwrap_or(otherwise);
 
         // The text's paragraphs: the unreachable Regions, each outage's summary and table, the Regions without keys,
-        // and the notes.
+        // the notes, and the closing line.
         let unreachable = self.unreachable.iter().map(|down| format!("{} is unreachable: {}", down.region, down.error));
         let mut paragraphs = vec![Vec::from_iter(unreachable)];
         let (mut affected, empty): (Vec<&Outage>, Vec<&Outage>) =
-            self.outages.iter().partition(|outage| !outage.keys.is_empty() || !outage.findings.is_empty());
+            self.outages.iter().partition(|outage| !outage.is_empty());
         affected.sort_by_cached_key(|outage| outage.urgency());
         for outage in affected {
             paragraphs.extend([vec![outage.summary.clone()], outage.lines()]);
         }
         paragraphs.push(empty.iter().map(|outage| outage.summary.clone()).collect());
         paragraphs.push(self.notes.clone());
+        paragraphs.extend(self.provenance.iter().map(|provenance| vec![provenance.closing_line()]));
 
         let join = |lines: &Vec<String>| {
             String::from_iter(lines.iter().map(|line| escape_for_terminal(line).replace('\n', " ") + "\n"))
@@ -73,7 +73,39 @@ impl Outage {
             }
         }
         self.keys.sort_by(|one, other| (one.status, &one.name).cmp(&(other.status, &other.name)));
-        self.summary = self.summarize(has_deferred);
+
+        for copy in &mut self.copies {
+            copy.findings.sort_by_key(|index| (self.findings[*index].status, *index));
+            if let Some(worst) = copy.findings.first().map(|index| &self.findings[*index]) {
+                copy.status = worst.status;
+                copy.summary = worst.problem.clone();
+            }
+        }
+        self.copies.sort_by(|one, other| (one.status, &one.name).cmp(&(other.status, &other.name)));
+        self.summary = format!("{}{}", self.summarize(has_deferred), self.summarize_copies());
+    }
+
+    fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.copies.is_empty() && self.findings.is_empty()
+    }
+
+    /// Returns the sentence that counts the copies of data by their status, after a space. Without any, it is empty.
+    fn summarize_copies(&self) -> String {
+        let words = [
+            (Status::Broken, "broken"),
+            (Status::Unchecked, "unchecked"),
+            (Status::Deferred, "deferred"),
+            (Status::Accepted, "accepted"),
+            (Status::Ok, "ok"),
+        ];
+        let mut counts = Vec::new();
+        for (status, word) in words {
+            match self.copies.iter().filter(|copy| copy.status == status).count() {
+                0 => {}
+                number => counts.push(format!("{number} {word}")),
+            }
+        }
+        if counts.is_empty() { String::new() } else { format!(" Copies of data: {}.", counts.join(", ")) }
     }
 
     /// Returns a value that is smaller the more a reader must act on the outage.
@@ -88,9 +120,12 @@ impl Outage {
         self.findings.iter().filter(|finding| finding.keys.is_empty() && finding.cause == Cause::UnknownKey)
     }
 
-    /// Returns the findings about impossible copies of data whose original has no known key.
+    /// Returns the findings about copies of data and other consumers that affect none of the lost Region's keys.
     pub(crate) fn copies_without_key(&self) -> impl Iterator<Item = &Finding> {
-        self.findings.iter().filter(|finding| finding.keys.is_empty() && finding.kind == Kind::CopyKeyInOtherRegion)
+        // An unreadable Region's finding has no resource.
+        self.findings.iter().filter(|it| {
+            it.keys.is_empty() && it.cause != Cause::UnknownKey && (it.resource.is_some() || it.place.is_some())
+        })
     }
 
     /// Returns the sentence that counts the keys by their status.
@@ -101,7 +136,9 @@ impl Outage {
             _ if self.keys.is_empty() && self.findings.is_empty() && has_deferred => {
                 "no key is known to break".to_owned()
             }
-            _ if self.keys.is_empty() && self.findings.is_empty() => "no key is affected".to_owned(),
+            _ if self.keys.is_empty() && self.findings.len() == self.copies_without_key().count() => {
+                "no key is affected".to_owned()
+            }
             // Findings without keys, as when the lost Region's state could not be read.
             _ if self.keys.is_empty() => "the result is unknown".to_owned(),
             (0, 0) if number(Status::Deferred) > 0 => "no key is known to break".to_owned(),
@@ -123,7 +160,13 @@ impl Outage {
             .filter(|(status, _)| number(*status) > 0)
             .map(|(status, word)| format!("{} {word}", number(status)))
             .collect();
-        others.extend(self.copies_without_key().next().map(|_| "a copy of data breaks".to_owned()));
+        if self.copies.is_empty() {
+            match self.copies_without_key().map(|finding| finding.status).min() {
+                Some(Status::Broken) => others.push("a copy of data breaks".to_owned()),
+                Some(_) => others.push("a consumer of a key is unchecked".to_owned()),
+                None => {}
+            }
+        }
         others.extend(self.unknown_keys().next().map(|_| "there may be other keys".to_owned()));
         if !others.is_empty() {
             result += &format!(" ({})", others.join(", "));
@@ -142,6 +185,17 @@ impl Finding {
     /// Returns a value that is smaller the more a reader must act. A useless replica is more surprising than none.
     pub(crate) fn urgency(&self) -> (Status, bool) {
         (self.status, self.cause == Cause::NoReplica)
+    }
+}
+
+/// Words the verdict of a key that is ok in some Regions. If it `is_copied`, it has no replica, and may have no users.
+pub(crate) fn ok_summary(regions: &[Region], users: &Names, is_copied: bool) -> String {
+    let means = if is_copied { " through copies of its data" } else { "" };
+    let users = if users.first.is_empty() { String::new() } else { format!(" for {users}") };
+    match regions {
+        [] => format!("ok{means}{users}, but no single Region serves all uses; see --to"),
+        _ if users.is_empty() => format!("ok in {}{means}", list(regions)),
+        _ => format!("ok in {}{means},{users}", list(regions)),
     }
 }
 

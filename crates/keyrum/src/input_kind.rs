@@ -14,6 +14,9 @@ use serde_json::{Map, Value};
 /// How much of a file is searched, which is the size of the largest template.
 const SEARCHED_BYTES_MAX: u64 = 16 << 20;
 
+/// The name under which commands find a project file.
+pub(crate) const PROJECT_FILE: &str = "keyrum.toml";
+
 /// The kind of file that `--history` writes and `keyrum lab report` reads.
 pub(crate) const HISTORY: &str = "the history of an experiment";
 const TEMPLATE: &str = "a CloudFormation template";
@@ -66,7 +69,7 @@ pub(crate) fn of_file(file: &Path) -> Option<&'static str> {
     if SCRIPT_EXTENSIONS.iter().any(|known| file.extension() == Some(known.as_ref())) {
         return Some("a script");
     }
-    if file.ends_with(crate::project::FILE_NAME) {
+    if file.ends_with(PROJECT_FILE) {
         return Some("a project file");
     }
     let mut bytes = Vec::new();

@@ -17,9 +17,8 @@ use serde_json::{Map, Value, json};
 use crate::Failure;
 use crate::cli::{self, CliCommand, Cluster, ClusterSelector, Lab, NamedProject, ProjectChoice, ShowProject};
 use crate::exit_status::DistinctFailure;
+use crate::input_kind::PROJECT_FILE;
 use crate::selection::{self, Selection};
-
-pub(crate) const FILE_NAME: &str = "keyrum.toml";
 
 /// The settings that apply to a command, and where they came from.
 #[derive(Debug, Clone, Default)]
@@ -132,7 +131,7 @@ fn discover() -> Result<Option<PathBuf>, DistinctFailure> {
     let Ok(directory) = std::env::current_dir() else {
         return Ok(None);
     };
-    let mut candidates = directory.ancestors().map(|parent| parent.join(FILE_NAME));
+    let mut candidates = directory.ancestors().map(|parent| parent.join(PROJECT_FILE));
     let Some(file) = candidates.find(|file| file.symlink_metadata().is_ok()) else {
         return Ok(None);
     };

@@ -7,8 +7,9 @@ use keyrum_types::{AliasName, KeyState, Origin, Region};
 
 use crate::findings::{Diagnosis, Fix};
 use crate::kind::Kind;
+use crate::place::Place;
 use crate::regional_key::RegionalKey;
-use crate::report::{Cause, Place};
+use crate::report::Cause;
 
 /// Describes a key that no surviving Region has. `to` is the Region that must take over, if the user chose one.
 pub(crate) fn no_replica(lost: &RegionalKey<'_>, to: Option<&Region>) -> Diagnosis {

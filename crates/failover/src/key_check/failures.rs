@@ -6,7 +6,6 @@ use std::rc::Rc;
 use keyrum_authz::PrincipalKind;
 use keyrum_types::{GrantOperation, Region, resource_of};
 
-use super::unknown_values::Denied;
 use super::{KeyCheck, Record};
 use crate::attempt::{Attempt, Survivor};
 use crate::cohorts::Representative;
@@ -17,16 +16,19 @@ use crate::diagnose::key::{no_replica, require_alias, wrong_alias};
 use crate::diagnose::standby::{self, Twin};
 use crate::doubt::Doubt;
 use crate::findings::{Diagnosis, Failure, Fix, Remark, unreachable};
-use crate::footnotes::{Flag, Footnotes};
+use crate::flag::Flag;
+use crate::footnotes::Footnotes;
 use crate::gaps::{self, Excuse};
 use crate::kind::Kind;
 use crate::notes::{Gap, GapKind};
 use crate::operations::Operations;
+use crate::place::Place;
 use crate::probe::Probe;
-use crate::report::{Cause, Place};
+use crate::report::Cause;
 use crate::resource_grants;
 use crate::side::Side;
 use crate::site::Actor;
+use crate::unknown_values::Denied;
 
 const UNNAMED_ROLE_REMARK: &str = "role/any-unnamed stands for the roles of its account that Keyrum does not have.";
 

@@ -15,9 +15,35 @@ pub(crate) fn report_text(report: &Report) -> String {
             let summary = if key.findings.is_empty() { format!(": {}", key.summary) } else { String::new() };
             text += &format!("key {} {}{summary}\n", json_name(key.status), key.arn);
         }
+        for copy in &outage.copies {
+            let summary = if copy.findings.is_empty() { format!(": {}", copy.summary) } else { String::new() };
+            text += &format!("copy {} {}{summary}\n", json_name(copy.status), copy.name);
+        }
         text.extend(outage.findings.iter().map(|finding| finding_text("finding", finding)));
         text.extend(outage.warnings.iter().map(|warning| finding_text("warning", warning)));
     }
+    text
+}
+
+/// Prints the report's complete lists, and its notes about acceptances.
+pub(crate) fn lists_text(report: &Report) -> String {
+    let mut text = String::new();
+    for judged in &report.judged {
+        let members = Vec::from_iter(judged.members.iter().map(|member| format!("{}={}", member.region, member.name)));
+        let (kind, status) = (json_name(judged.kind), json_name(judged.status));
+        text += &format!("judged {kind} {status} [{}] for [{}]\n", members.join(" "), judged.principals.join(" "));
+    }
+    for accepted in &report.accepted {
+        let (flag, name) = (json_name(accepted.flag), &accepted.name);
+        text += &format!("accepted {flag} {name} because {:?}, with {:?}\n", accepted.reasons, accepted.failures);
+    }
+    for not_seen in &report.not_seen {
+        let name = not_seen.name.as_deref().unwrap_or("-");
+        text += &format!("not-seen {} {name}: {}\n", json_name(not_seen.kind), not_seen.detail);
+    }
+
+    let is_listed = |note: &String| report.not_seen.iter().any(|not_seen| not_seen.detail == *note);
+    text.extend(report.notes.iter().filter(|note| !is_listed(note)).map(|note| format!("note {note}\n")));
     text
 }
 
