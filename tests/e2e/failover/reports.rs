@@ -140,6 +140,15 @@ async fn the_table_applies_to_a_running_cluster() {
     assert!(dev.wait().await.unwrap().success());
 }
 
+/// Catches an explorer whose cluster lacks the table, so that a test with `assert_failover` fails without any fault.
+#[tokio::test]
+async fn the_table_applies_under_the_explorer() {
+    let project = Project::with_cache("accept_keys = { 'alias/cache' = 'Rebuilt at start' }");
+    project.write("check.sh", &format!("exec >checked.txt; cd /; {CHECK}"));
+    project.shell("keyrum lab explore -- sh check.sh").output().await.unwrap();
+    assert!(project.read("checked.txt").contains("Rebuilt at start"));
+}
+
 /// Catches an input without its digest, a digest of other bytes than the file's, and a parameter's value in a report.
 #[tokio::test]
 async fn the_report_identifies_every_input() {

@@ -54,6 +54,12 @@ impl FailoverSettings {
         }
 
         let settings: Self = deserialize(table.clone())?;
+        for (key, region) in [("lose", &settings.lose), ("to", &settings.to)] {
+            if let Some(Err(error)) = region.as_ref().map(|region| region.as_str().parse::<Region>()) {
+                return Err((offset_of(&table, key, 0), error.to_string()));
+            }
+        }
+
         let mut roles = BTreeSet::new();
         for (index, pair) in settings.standby.iter().enumerate() {
             let at = |problem| (offset_of(&table, "standby", index), problem);

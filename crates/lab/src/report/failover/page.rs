@@ -89,7 +89,7 @@ pub(super) fn anchor(position: usize, judged: &Judged) -> String {
 }
 
 fn finding_id(lost: &Region, index: usize) -> String {
-    format!("finding-{lost}-{index}")
+    format!("finding-{}-{index}", Html(lost.as_str()))
 }
 
 /// Returns the section with an outage's findings and warnings, or an empty string if it has none.
@@ -121,7 +121,7 @@ fn findings(outage: &Outage, report: &Report) -> String {
 
     let (open, others) = sections.split_at(sections.len().min(FINDINGS_OPEN_MAX));
     let others = folded(&count(others.len(), "more finding", "more findings"), &others.concat());
-    format!("<h2>If {} is lost</h2>\n{}{others}", outage.lost, open.concat())
+    format!("<h2>If {} is lost</h2>\n{}{others}", Html(outage.lost.as_str()), open.concat())
 }
 
 /// Returns a finding below the names of what it affects, to which its sentences refer.
@@ -157,7 +157,7 @@ fn judged(report: &Report) -> String {
             "<tr id=\"judged-{position}\"><th scope=\"row\">{}<small>{noun}</small></th><td class=\"place\">{}</td>\
              <td>{}<small>{}</small></td><td class=\"names\">{principals}</td></tr>\n",
             Html(&title(judged)),
-            judged.lost,
+            Html(judged.lost.as_str()),
             status_mark(judged.status),
             Html(&judged.summary),
         ));

@@ -52,7 +52,8 @@ pub(super) fn picture(report: &Report) -> String {
         return String::new();
     }
 
-    let header = |region: &&Region| format!("<th scope=\"col\">{region} <small>if it is lost</small></th>");
+    let header =
+        |region: &&Region| format!("<th scope=\"col\">{} <small>if it is lost</small></th>", Html(region.as_str()));
     let headers = String::from_iter(regions.iter().map(header));
     let margin = "<td></td>".repeat(regions.len());
     let groups = [JudgedKind::Key, JudgedKind::Copy].map(|kind| group(kind, &rows(report, kind), &regions)).concat();
