@@ -12,6 +12,9 @@ use super::table::{Field, SECRET, Shape, Store};
 /// Stands for the six random characters at the end of a secret's ARN.
 const SECRET_SUFFIX: &str = "-AbCdEf";
 
+/// Returns the other end with a name or ARN, unless that needs an unknown Region.
+type PeerOfName<'a> = &'a dyn Fn(&str) -> Option<Peer>;
+
 /// A deployed resource, in the terms that Terraform and CloudFormation share.
 pub(crate) struct Resource<'a> {
     pub(crate) address: &'a str,
@@ -243,7 +246,7 @@ impl<'a> Reader<'a> {
         let original = |name: &str| self.arn_in(store, name, region_of_original.as_ref()).map(Peer::Original);
         let target = |name: &str| self.arn_of(name).map(Peer::Target);
         let group = |name: &str| Some(Peer::Group(store.stored_name(name)));
-        let links: [(Field, &dyn Fn(&str) -> Option<Peer>); 3] =
+        let links: [(Field, PeerOfName<'_>); 3] =
             [(Field::Original, &original), (Field::Target, &target), (Field::Group, &group)];
         for (field, peer_of) in links {
             let peer = |name: Shown<String>| name.known().and_then(|it| peer_of(it)).unwrap_or(Peer::Unknown(cause));
