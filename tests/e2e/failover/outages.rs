@@ -189,7 +189,7 @@ async fn check_seeds(seeds: impl Iterator<Item = u64>, expected: &str) {
 /// Catches a reported break that does not happen, and a failure that was not reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn predictions_match_real_outages() {
-    // Seed 36 has a split that only a request with an unnamed encryption context shows.
+    // Seed 36 has a split that depends on a catch-all, and so must not be certain.
     check_seeds((0..4).chain([36]), "ok no-replica identity-policy key-policy grant split-regions").await;
 }
 

@@ -80,19 +80,26 @@ impl KeyCheck<'_> {
         };
 
         // An unknown value has a gap of its own, which leaves the key unchecked or deferred.
-        let serving = regions_where(&|it| attempt.is_served_by(it) || self.may_serve(attempt, it).is_some());
+        let mut serving = regions_where(&|it| attempt.is_served_by(it) || self.may_serve(attempt, it).is_some());
         let mut undecided = regions_where(&|it| {
             attempt.reaches(it) && attempt.decisions(it).any(|(_, decision)| *decision != Decision::Denied)
         });
-        let mut may_be_repaired = self.planned_replicas().any(|gap| !self.outage.selection.accepts_gap(gap));
+        // The user may accept an attempt that is only undecided, which then still needs one of those Regions.
+        if serving.is_empty() {
+            serving.clone_from(&undecided);
+        }
+
+        // A catch-all may stand for no request at all, and a gap may repair a failure. Neither rules out a Region.
+        let mut is_uncertain = attempt.usage.is_catch_all;
+        is_uncertain |= self.planned_replicas().any(|gap| !self.outage.selection.accepts_gap(gap));
         for cause in REPAIRABLE_CAUSES {
             match self.gaps.excuse(cause, actor) {
                 Some(Excuse::Accepted) => return None,
-                Some(Excuse::Doubt(_)) => may_be_repaired = true,
+                Some(Excuse::Doubt(_)) => is_uncertain = true,
                 None => {}
             }
         }
-        if may_be_repaired {
+        if is_uncertain {
             undecided.extend(self.outage.survivors.iter().map(|site| site.region().clone()));
         }
 
@@ -103,11 +110,6 @@ impl KeyCheck<'_> {
             attempt.alias.filter(|alias| selection.accepts_alias(alias)).map(|alias| (Flag::Alias, alias.clone()))
         };
 
-        // The user may accept an attempt that is only undecided, which then still needs one of those Regions.
-        Some(if serving.is_empty() {
-            (undecided, BTreeSet::new(), accepted_by)
-        } else {
-            (serving, undecided, accepted_by)
-        })
+        Some((serving, undecided, accepted_by))
     }
 }
