@@ -89,7 +89,7 @@ Resources:
             Statement:
               - Effect: Allow
                 Action: [s3:GetObject, s3:PutObject]
-                Resource: [arn:aws:s3:::example-orders/*, arn:aws:s3:::example-orders-standby/*]
+                Resource: [!Sub "${Bucket.Arn}/*", arn:aws:s3:::example-orders-standby/*]
               - Effect: Allow
                 Action: secretsmanager:GetSecretValue
                 Resource: !Sub arn:aws:secretsmanager:*:${AWS::AccountId}:secret:orders/api-token-*

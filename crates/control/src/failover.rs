@@ -17,8 +17,9 @@ pub use keyrum_failover::{
 };
 use keyrum_failover::{CheckError, Cluster, RecordedCalls, Unreachable};
 pub use keyrum_failover::{
-    DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PREDICTED_POLICIES, Place, Report,
-    Request, Source, Status, UnknownValue, consumer, restricts_examined_operations,
+    DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PLACEHOLDER_PREFIX,
+    PREDICTED_POLICIES, Place, Report, Request, ResolvedPolicy, Source, Status, UnknownValue, consumer,
+    restricts_examined_operations,
 };
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::faults::{Fault, FaultScope};

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `aws_s3_bucket` | The *owner*, with the ARN `arn:aws:s3:::orders` |
 //! | `aws_s3_bucket_server_side_encryption_configuration` | A *part* with that ARN and a key |
-//! | `aws_s3_bucket_replication_configuration` | A part with that ARN and a [`Link`] for each enabled rule |
+//! | `aws_s3_bucket_replication_configuration` | A part with that ARN and a [`Link`] for each rule |
 //! | `aws_s3_bucket_policy` | A part with that ARN and a policy |
 //!
 //! [`Consumer::merged`] turns them into one consumer, whichever files they are in.
@@ -40,6 +40,9 @@ use crate::notes::{GapCause, Source};
 pub struct Consumer {
     /// The logical ID or Terraform address, which `--accept-gap` takes.
     pub address: String,
+    /// The stack of a template's resource.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
     /// The resource's type, such as `aws_sqs_queue` or `AWS::SQS::Queue`.
     pub resource_type: String,
     /// The place in a file.
@@ -169,6 +172,13 @@ pub struct Link {
 pub enum Peer {
     /// A bucket, to which a replication rule copies this one. A disabled rule has no link.
     Destination(ReplicationRule),
+    /// A replication rule that is disabled, and so is no copy.
+    Disabled {
+        /// The ARN of the destination bucket, if the file shows it.
+        bucket: Option<String>,
+        /// The ARN of the role that S3 would assume.
+        role: Shown<String>,
+    },
     /// A replica, which is no consumer of its own. Its ARN is this consumer's with the replica's Region.
     Replica(Replica),
     /// The consumer with this ARN, of which this one is a copy.
@@ -249,6 +259,7 @@ impl Consumer {
         Self {
             address: address.to_owned(),
             resource_type: resource_type.to_owned(),
+            stack: None,
             source: None,
             row,
             service: service.to_owned(),

@@ -27,6 +27,7 @@ mod end_check;
 pub(crate) mod inventory;
 pub(crate) mod join;
 pub(crate) mod key_names;
+mod names;
 mod problem;
 mod record;
 mod request;

@@ -66,6 +66,7 @@ mod regional_key;
 mod regional_values;
 mod report;
 mod report_lists;
+mod resolved_policies;
 mod resource_grants;
 mod role_kinds;
 mod rule;
@@ -96,8 +97,8 @@ pub use control_policies::restricts_examined_operations;
 pub use copy_result::{CopyEnd, CopyResult};
 pub use flag::Flag;
 pub use notes::{
-    DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PREDICTED_POLICIES, Source,
-    UnknownValue,
+    DataCopy, DetachedPolicy, Gap, GapCause, GapKind, ListedPolicies, Note, Origin, PREDICTED_POLICIES, ResolvedPolicy,
+    Source, UnknownValue,
 };
 pub use place::Place;
 pub use probe::Probe;
@@ -105,6 +106,7 @@ pub use provenance::Provenance;
 pub use recorded::RecordedCalls;
 pub use report::{Cause, Example, Finding, KeyResult, Outage, Report, Status, Unreachable};
 pub use report_lists::{Accepted, Judged, JudgedKind, Member, NotSeen, NotSeenKind};
+pub use resolved_policies::PLACEHOLDER_PREFIX;
 pub use selection::{CheckError, Request};
 pub use test_report::{Difference, FailedCall, compare_members};
 
@@ -159,6 +161,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     let mut placeholders = Placeholders::default();
     for state in &mut states {
         placeholders.add_to(state, &detached);
+        resolved_policies::apply(&loader_notes, state);
         control_policies::lift_accepted_allow_lists(state, &request.accept_gaps);
     }
     let widened = placeholders.widened(&states);
@@ -274,6 +277,7 @@ fn sort<'n>(notes: &'n [Note], stacks: &'n Stacks) -> Sorted<'n> {
             Note::ListedPolicies(policies) => listed.push((policies, listed_policies::gap(policies, stacks))),
             Note::Origin(_)
             | Note::InventedKeyId { .. }
+            | Note::ResolvedPolicy(_)
             | Note::UndefinedKey(_)
             | Note::GuessedAccount(_)
             | Note::WithoutConsumers { .. }

@@ -64,6 +64,8 @@ pub enum Note {
     ListedPolicies(ListedPolicies),
     /// A resource names a key, or is one end of a copy of data.
     Consumer(Box<Consumer>),
+    /// A template's identity policy is stored with placeholders for values that Keyrum can derive.
+    ResolvedPolicy(ResolvedPolicy),
     /// A file cannot show which resources use its keys, because it is an export of KMS or IAM.
     WithoutConsumers {
         /// The file's path.
@@ -228,6 +230,26 @@ pub struct Origin {
     pub policy: Option<String>,
     /// The logical ID or Terraform address.
     pub address: String,
+}
+
+/// An identity policy with the ARNs that its stored text has placeholders for.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ResolvedPolicy {
+    /// The ARN of the role, user, group or managed policy.
+    pub arn: String,
+    /// The name of the inline policy, or `None` for a managed one.
+    pub policy: Option<String>,
+    /// [`ResolvedPolicy::digest_of`] the stored text. The note does not apply once the policy has another.
+    pub stored_digest: String,
+    /// The JSON document.
+    pub document: String,
+}
+
+impl ResolvedPolicy {
+    /// Returns the SHA-256 of a policy's text, in lowercase hexadecimal.
+    pub fn digest_of(text: &str) -> String {
+        keyrum_types::hex(&keyrum_sigv4::sha256(text.as_bytes()))
+    }
 }
 
 /// An identity policy whose role, user or group is defined elsewhere. The check evaluates it under a placeholder.

@@ -93,13 +93,18 @@ impl<'n> Origins<'n> {
             None => ("KEY_ID".to_owned(), None),
             // Only a Terraform address has a period.
             Some(member) if member.logical_id.contains('.') => (format!("${{{}.key_id}}", member.logical_id), None),
-            Some(StackResource { logical_id, stack, .. }) => {
+            Some(StackResource { logical_id, stack, root, .. }) => {
                 if let Some(account) = policy_account {
                     let relative = format!(":${{AWS::AccountId}}:key/{id}");
                     finding.fix = finding.fix.replace(&format!(":{account}:key/{id}"), &relative);
                 }
-                let legend =
-                    format!("AWS chooses the key ID, so use Fn::Sub or Ref with {logical_id} of the stack {stack}.");
+                // No function of CloudFormation reaches a stack in another Region.
+                let policy_root = self.stacks.get(place).and_then(|resource| resource.root.as_ref());
+                let legend = if policy_root.zip(root.as_ref()).is_some_and(|(own, of_key)| own.1 != of_key.1) {
+                    format!("AWS chooses the key ID, so pass that of {logical_id} in the stack {stack} as a parameter.")
+                } else {
+                    format!("AWS chooses the key ID, so use Fn::Sub or Ref with {logical_id} of the stack {stack}.")
+                };
                 (format!("${{{logical_id}}}"), Some(legend))
             }
         };

@@ -75,7 +75,7 @@ fn mark_possible_peers(consumers: &mut [(usize, Consumer)], cause: GapCause) {
                 Peer::Unknown(_) => _ = origins.insert((consumer.row, consumer.region.clone())),
                 Peer::Destination(rule) => _ = linked.insert(rule.bucket.clone()),
                 Peer::Original(arn) | Peer::Target(arn) => _ = linked.insert(arn.clone()),
-                Peer::Replica(_) | Peer::Group(_) => {}
+                Peer::Replica(_) | Peer::Group(_) | Peer::Disabled { .. } => {}
             }
         }
     }

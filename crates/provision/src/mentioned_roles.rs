@@ -42,9 +42,12 @@ impl MentionedRoles {
         }
     }
 
-    /// Returns a text for each role, in which [`scan`](Self::scan) finds it again.
-    pub(crate) fn arns(&self) -> Vec<String> {
-        let named = self.0.iter().filter(|(_, name)| !name.is_empty());
+    /// Returns a text for each role in `text`, in which [`scan`](Self::scan) finds it again. A name ends at a comma,
+    /// because what follows may be a secret.
+    pub(crate) fn arns_in(text: &str) -> Vec<String> {
+        let mut roles = Self::default();
+        text.split(',').for_each(|part| roles.scan(part));
+        let named = roles.0.iter().filter(|(_, name)| !name.is_empty());
         named.map(|(account, name)| format!("{}:role/{name}", account.map_or_default(|it| it.to_string()))).collect()
     }
 
@@ -115,5 +118,12 @@ mod tests {
         let account = "111122223333".parse().ok();
         let expected = [(None, "ci"), (account, "admin"), (account, "reader")];
         assert_eq!(Vec::from_iter(roles.0), expected.map(|(account, name)| (account, name.to_owned())));
+    }
+
+    /// Catches a reduced file that keeps the value after a role's ARN.
+    #[test]
+    fn text_after_a_comma_is_not_kept() {
+        let text = "A=arn:aws:iam::111122223333:role/x,TOKEN=secret B=arn:aws:iam::111122223333:role/y,KEY=a/secret";
+        assert_eq!(MentionedRoles::arns_in(text), ["111122223333:role/x", "111122223333:role/y"]);
     }
 }

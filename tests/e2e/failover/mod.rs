@@ -9,6 +9,7 @@ mod mutations;
 mod outages;
 mod plans;
 mod provider;
+mod references;
 mod reports;
 mod templates;
 mod wrong_passes;

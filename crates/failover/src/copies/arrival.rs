@@ -65,7 +65,8 @@ impl<'a> Arrival<'a> {
         };
         let holding = &scene.inventory.ends[self.holder.end];
         if let Some(problem) = scene.end_problem(holding) {
-            return vec![problem];
+            let skipped = self.skipped_objects().filter(|it| it.breaks() && !self.is_held_by_original());
+            return vec![skipped.unwrap_or(problem)];
         }
 
         if self.is_held_by_original() {
@@ -157,6 +158,27 @@ impl<'a> Arrival<'a> {
         }
     }
 
+    /// Records what stops a bucket's rule at its source, if the target cannot be judged.
+    pub(super) fn examine_source(&self, record: &mut Record<'_>) {
+        let (scene, from) = (self.scene, self.from);
+        let Some(replication) = self.copy.replication.as_ref().filter(|it| it.rule.opts_in == Shown::Known(true))
+        else {
+            return;
+        };
+        if self.is_held_by_original() || scene.end_problem(from).is_some() {
+            return;
+        }
+
+        match (scene.key_problem(from, &from.key), &replication.rule.role, &replication.rule.filter) {
+            (Some(problem), ..) if problem.breaks() => record.add(self.holder, problem),
+            (None, Shown::Known(role), Shown::Known(_)) => {
+                let source = Stock::shared(from, &from.key, self.to);
+                self.try_objects(&source, role, GrantOperation::Decrypt, &Remark::default(), record);
+            }
+            _ => {}
+        }
+    }
+
     /// Tries the requests that S3 makes with a rule's role.
     fn try_role(&self, replication: &'a Replication, record: &mut Record<'_>) {
         let (from, to, rule) = (self.from, self.to, &replication.rule);
@@ -175,13 +197,12 @@ impl<'a> Arrival<'a> {
             return record.add(self.holder, problem);
         }
 
-        let tail = from.plain_tail(replication.prefix());
         let source = Stock::shared(from, &from.key, to);
         let target = Stock::shared(to, &replication.key, from);
         let needs = [(&source, GrantOperation::Decrypt), (&target, GrantOperation::Encrypt)];
         let mut is_allowed = true;
         for (stock, operation) in needs {
-            is_allowed &= self.try_request(stock, role, operation, &tail, &Remark::default(), record);
+            is_allowed &= self.try_objects(stock, role, operation, &Remark::default(), record);
         }
 
         if is_allowed && target.bucket_keys.contains(&true) {
@@ -189,8 +210,27 @@ impl<'a> Arrival<'a> {
                         omits that.";
             let remark = Remark { text: text.to_owned(), is_doubt: true };
             let with_bucket_key = Stock { bucket_keys: &[true], ..target };
-            self.try_request(&with_bucket_key, role, GrantOperation::Decrypt, &tail, &remark, record);
+            self.try_objects(&with_bucket_key, role, GrantOperation::Decrypt, &remark, record);
         }
+    }
+
+    /// Tries a role's request for an ordinary object of the rule, and for each that a condition singles out, until one
+    /// fails. Returns whether none does.
+    fn try_objects(
+        &self,
+        stock: &Stock<'_>,
+        role: &str,
+        operation: GrantOperation,
+        remark: &Remark,
+        record: &mut Record<'_>,
+    ) -> bool {
+        let replication = self.copy.replication.as_ref().expect("only a rule has a role");
+        let actor = self.scene.lost.actor(role, stock.end.account);
+        let mut named = self.scene.tails_in_conditions(&actor, stock);
+        named.retain(|tail| replication.may_take(tail));
+
+        let mut tails = [stock.end.plain_tail(replication.prefix())].into_iter().chain(named);
+        tails.all(|tail| self.try_request(stock, role, operation, &tail, remark, record))
     }
 
     /// Records why a role's request is not allowed whatever values the service leaves open. Returns whether it is.

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
 use keyrum_authz::{
-    AuthorizationRequest, ConditionContext, ConditionValues, DeniedReason, IdentitySide, KeyPolicy, NamedPrincipal,
-    Policy, PolicyKind, RawPolicy, ResourceSide, evaluate,
+    AuthorizationRequest, ConditionContext, ConditionValues, DeniedReason, Element, IdentitySide, KeyPolicy,
+    NamedPrincipal, Policy, PolicyKind, RawPolicy, ResourceSide, evaluate,
 };
 use keyrum_state::{Caller, Identity, RequestConditions, State, StoredPolicy, User, global_condition_values};
 use keyrum_types::{AccountId, PrincipalName, root_arn};
@@ -22,8 +22,8 @@ use super::inventory::End;
 use super::key_names::EndKey;
 use super::resource_policy::ResourcePolicy;
 use super::services::{ROWS_WITH_USERS, Service};
-use super::subjects::name_start;
-use crate::consumer::{Row, Shown};
+use super::subjects::{has_open_name, name_start};
+use crate::consumer::{Invented, Row, Shown};
 use crate::managed_policies;
 use crate::probe::Probe;
 use crate::site::{Actor, Policies, Site};
@@ -33,7 +33,7 @@ use crate::site::{Actor, Policies, Site};
 pub(crate) enum Access {
     /// No statement allows it.
     None,
-    /// A policy that Keyrum does not have may allow it.
+    /// A policy that Keyrum does not have may allow it, or a statement whose resource the files cannot show.
     Possible,
     /// A statement allows it, but a condition, a Deny or a missing policy of another account may stop it.
     Conditional,
@@ -55,6 +55,8 @@ pub(crate) enum Reach {
 #[derive(Default)]
 struct Summary {
     allows: Vec<DataAllow>,
+    /// What it denies without a condition.
+    denies: Vec<DataAllow>,
     /// The JSON of all statements about data actions.
     text: String,
     tells_callers_apart: bool,
@@ -83,6 +85,8 @@ pub(crate) struct Audience {
     permissions: HashMap<usize, Permissions>,
     /// The principals whose policies name their resources, by the start of such a name.
     by_name: BTreeMap<Row, HashMap<String, Vec<Rc<Actor>>>>,
+    /// Those of them whose policies may match a name that AWS generates.
+    with_open_name: BTreeMap<Row, Vec<Rc<Actor>>>,
     /// The actions that some principal may have on any resource.
     anywhere: DataActions,
 }
@@ -113,11 +117,14 @@ impl Audience {
             let of_row = actions_of(row);
             let allows =
                 permissions.summaries.iter().flat_map(|it| &it.allows).filter(|it| it.actions.overlaps(of_row));
-            let patterns = allows.flat_map(|allow| &allow.resources);
-            let starts = BTreeSet::from_iter(patterns.filter_map(|pattern| name_start(pattern, row)));
+            let mut patterns = allows.flat_map(|allow| &allow.resources);
+            let starts = BTreeSet::from_iter(patterns.clone().filter_map(|pattern| name_start(pattern, row)));
             if starts.contains("") || permissions.possible.overlaps(of_row) {
                 permissions.anywhere.add(of_row);
                 continue;
+            }
+            if patterns.any(|pattern| has_open_name(pattern, row)) {
+                self.with_open_name.entry(row).or_default().push(actor.clone());
             }
             for start in starts {
                 self.by_name.entry(row).or_default().entry(start.to_owned()).or_default().push(actor.clone());
@@ -156,6 +163,9 @@ impl Audience {
             let starts = (1..=name.len()).filter_map(|length| name.get(..length));
             found.extend(starts.filter_map(|start| by_name.get(start)).flatten().cloned());
         }
+        if end.invented == Invented::Name {
+            found.extend(self.with_open_name.get(&end.row).into_iter().flatten().cloned());
+        }
 
         if let Some(policy) = known_policy(end) {
             let actor = |named| principal(site, named, end.account);
@@ -193,9 +203,15 @@ impl Audience {
 
     fn coverage(&self, actor: &Actor, end: &End, actions: DataActions, resource: &str) -> Access {
         let possible = self.permissions.get(&actor.id).map_or_default(|permissions| permissions.possible);
+        let may_be_meant = |allow: &DataAllow| {
+            allow.actions.overlaps(actions) && allow.resources.iter().any(|pattern| end.may_be_meant_by(pattern))
+        };
         if self.allows(actor, end).any(|allow| allow.may_cover(actions, resource)) {
             Access::Conditional
-        } else if possible.overlaps(actions) || actor.policies != Policies::Known {
+        } else if possible.overlaps(actions)
+            || actor.policies != Policies::Known
+            || self.allows(actor, end).any(may_be_meant)
+        {
             Access::Possible
         } else {
             Access::None
@@ -209,6 +225,13 @@ impl Audience {
             Access::Conditional if self.is_allowed(site, actor, end, action, &resource) => Access::Allowed,
             access => access,
         }
+    }
+
+    /// Returns whether a Deny without a condition covers a data action on the data with a tail.
+    pub(crate) fn is_always_denied(&self, actor: &Actor, end: &End, action: &'static str, tail: &str) -> bool {
+        let own = self.permissions.get(&actor.id).into_iter().flat_map(|it| &it.summaries).flat_map(|it| &it.denies);
+        let of_end = known_policy(end).into_iter().flat_map(|policy| policy.denies_for(actor));
+        own.chain(of_end).any(|deny| deny.may_cover(DataActions::of(&[action]), &end.data_arn(tail)))
     }
 
     fn is_allowed(&self, site: &Site<'_>, actor: &Actor, end: &End, action: &'static str, resource: &str) -> bool {
@@ -324,7 +347,7 @@ fn permissions_of<'s>(
         let text = json!({ "Statement": { "Effect": "Allow", "Action": actions, "Resource": "*" } }).to_string();
         permissions.managed = Policy::parse(&text, PolicyKind::Identity).ok();
         let allows = vec![DataAllow::everywhere(certain)];
-        permissions.summaries.push(Rc::new(Summary { allows, text, tells_callers_apart: false }));
+        permissions.summaries.push(Rc::new(Summary { allows, text, ..Summary::default() }));
     }
 
     permissions.somewhere = permissions.possible;
@@ -355,6 +378,8 @@ fn summarize(policy: &StoredPolicy) -> Summary {
         summary.tells_callers_apart |= tells_callers_apart(raw);
         if !statement.is_deny() {
             summary.allows.push(DataAllow::new(actions, raw));
+        } else if !raw.has(Element::Condition) {
+            summary.denies.push(DataAllow::new(actions, raw));
         }
     }
     summary

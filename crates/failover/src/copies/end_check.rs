@@ -88,6 +88,8 @@ impl<'a> EndCheck<'a> {
             record.tally(*holder);
             if obstacles.is_empty() {
                 arrival.examine(record);
+            } else if !obstacles.iter().any(Problem::breaks) {
+                arrival.examine_source(record);
             }
             obstacles.into_iter().for_each(|problem| record.add(*holder, problem));
         }
@@ -146,15 +148,15 @@ impl<'a> EndCheck<'a> {
     fn standby(&self, holder: Holder, data_use: &DataUse) -> Standby<'a> {
         let inventory = self.scene.inventory;
         let (end, copy) = (&inventory.ends[holder.end], &inventory.copies[holder.copy]);
-        let replication = copy.replication.as_ref().filter(|_| copy.to == holder.end && data_use.kind == UseKind::Read);
+        let replication = copy.replication.as_ref().filter(|_| copy.to == holder.end);
         Standby {
             holder,
             site: self.scene.site_of(end).expect("an end without a site is an obstacle"),
-            stock: match replication {
+            stock: match replication.filter(|_| data_use.kind == UseKind::Read) {
                 Some(_) => Stock::shared(end, inventory.target_key(copy), &inventory.ends[copy.from]),
                 None => Stock::own(end),
             },
-            prefix: replication.map_or("", |replication| replication.prefix()),
+            rule: replication,
             is_original: inventory.copies_of(holder.end).any(|(_, copy)| copy.from == holder.end),
         }
     }

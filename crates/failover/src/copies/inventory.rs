@@ -34,6 +34,12 @@ pub(crate) struct End {
     pub(crate) copies: Vec<usize>,
 }
 
+impl End {
+    fn defined_name(&self) -> Option<&String> {
+        self.missing.is_none().then_some(&self.name)
+    }
+}
+
 /// What the files lack about an end.
 #[derive(Clone, Copy)]
 pub(crate) enum Missing {
@@ -45,7 +51,7 @@ pub(crate) enum Missing {
 
 /// A copy of one end's data at another. The ends are not known to be in one Region.
 pub(crate) struct DataLink {
-    /// The logical ID or Terraform address that declares it.
+    /// The logical ID or Terraform address that declares it, as `names` has made it distinct.
     pub(crate) name: String,
     pub(crate) source: Option<Source>,
     /// The service that makes it, which for a backup is not that of the original.
@@ -68,6 +74,8 @@ pub(crate) struct Replication {
     /// The key that the rule names for the copies.
     pub(crate) key: EndKey,
     pub(crate) precedence: Precedence,
+    /// The prefixes whose objects all go to a rule of higher priority for the same destination.
+    pub(crate) outranked: Vec<String>,
 }
 
 /// How the rules for the same destination that skip SSE-KMS objects affect a rule.
@@ -92,10 +100,19 @@ impl Replication {
         self.rule.filter.known().map_or("", |filter| &filter.prefix)
     }
 
+    /// Returns whether S3 may apply the rule to the object with a tail. That may also depend on the object's tags.
+    pub(crate) fn may_take(&self, tail: &str) -> bool {
+        let name = tail.trim_prefix("/");
+        name.starts_with(self.prefix()) && !self.outranked.iter().any(|prefix| name.starts_with(prefix))
+    }
+
+    pub(crate) fn needs_tags(&self) -> bool {
+        self.rule.filter.known().is_some_and(|filter| filter.has_tags)
+    }
+
     /// Returns whether the rule is known to leave out some objects.
     pub(crate) fn is_partial(&self) -> bool {
-        let has_filter = self.rule.filter.known().is_some_and(|filter| !filter.prefix.is_empty() || filter.has_tags);
-        has_filter || self.precedence == Precedence::PartlyOverridden
+        !self.prefix().is_empty() || self.needs_tags() || self.precedence == Precedence::PartlyOverridden
     }
 }
 
@@ -148,6 +165,8 @@ pub(crate) struct Inventory {
     pub(super) by_key: BTreeMap<KeyAt, KeyConsumers>,
     /// The consumers whose files do not show their keys.
     pub(crate) with_unknown_key: KeyConsumers,
+    /// The name of a disabled replication rule, by the index of its bucket.
+    pub(crate) disabled_rules: BTreeMap<usize, String>,
     /// The ARNs of the roles that replication rules name.
     pub(super) replication_roles: BTreeSet<String>,
     /// The copies whose two ends are not both in the files.
@@ -247,7 +266,9 @@ impl Inventory {
     /// Returns the names that `--accept-gap` may have to take, beside the addresses of the consumers and their links.
     pub(crate) fn further_names(&self) -> Vec<String> {
         let partial = self.copies.iter().filter(|copy| copy.replication.as_ref().is_some_and(Replication::is_partial));
-        partial.map(|copy| partial_copy_name(&self.ends[copy.from].name)).collect()
+        let own = self.copies.iter().map(|copy| &copy.name).chain(self.ends.iter().filter_map(End::defined_name));
+        let own = own.chain(self.bystanders.iter().map(|bystander| &bystander.name)).cloned();
+        partial.map(|copy| partial_copy_name(&self.ends[copy.from].name)).chain(own).collect()
     }
 
     /// Returns the Regions that have an end of a copy.

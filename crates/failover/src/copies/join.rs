@@ -11,6 +11,7 @@ use keyrum_types::{AccountId, account_id_of, region_of, resource_of};
 
 use super::inventory::{Bystander, DataLink, End, Inventory, Missing, Precedence, Replication};
 use super::key_names::{EndKey, KeyNames};
+use super::names;
 use super::resource_policy::ResourcePolicy;
 use super::services::Service;
 use crate::consumer::{Consumer, Invented, Key, Link, Peer, Replica, ReplicationRule, Row, Shown};
@@ -28,10 +29,10 @@ struct Join {
 
 /// Returns the consumers among some notes, with their keys resolved in `states`.
 pub(crate) fn join(notes: &[Note], states: &[State]) -> Inventory {
-    let consumers = Consumer::merged(notes.iter().filter_map(|note| match note {
+    let consumers = Consumer::merged(&names::with_distinct_addresses(notes.iter().filter_map(|note| match note {
         Note::Consumer(consumer) => Some(&**consumer),
         _ => None,
-    }));
+    })));
     if consumers.is_empty() {
         return Inventory::default();
     }
@@ -157,6 +158,15 @@ impl Join {
                 };
                 DataLink { replication: Some(replication), ..new_copy(row, link, end, to) }
             }
+            Peer::Disabled { bucket, role } => {
+                let inventory = &mut self.inventory;
+                inventory.replication_roles.extend(role.known().cloned());
+                let to = bucket.clone().and_then(|arn| self.by_arn.get(&(row, arn)));
+                if to.is_none_or(|to| inventory.ends[*to].region != consumer.region) {
+                    inventory.disabled_rules.insert(end, link.address.clone());
+                }
+                return;
+            }
             Peer::Replica(replica) => {
                 let to = self.add_replica(end, consumer, link, replica);
                 DataLink { has_failed: replica.has_failed, ..new_copy(row, link, end, to) }
@@ -174,17 +184,21 @@ impl Join {
         self.add_copy(copy);
     }
 
-    /// Describes a bucket's rule. Returns `None` for a rule that skips SSE-KMS objects beside one that copies them: it
+    /// Describes a bucket's rule. Returns `None` for a rule that skips SSE-KMS objects within one that copies them: it
     /// only takes objects from that one.
     fn replication(&self, bucket: &Consumer, rule: &ReplicationRule, to: usize) -> Option<Replication> {
         let rivals = bucket.links.iter().filter_map(|link| match &link.peer {
             Peer::Destination(other) if other.bucket == rule.bucket => Some(other),
             _ => None,
         });
+        let higher = rivals.clone().filter(|rival| outranks(rival, rule)).filter_map(|rival| rival.filter.known());
+        let outranked = higher.filter(|filter| !filter.has_tags).map(|filter| filter.prefix.clone()).collect();
+
         let (skipping, opting_in): (Vec<_>, Vec<_>) = rivals.partition(|rival| rival.opts_in == Shown::Known(false));
         if rule.opts_in == Shown::Known(false) {
             let precedence = Precedence::Unaffected;
-            return opting_in.is_empty().then(|| Replication { rule: rule.clone(), key: EndKey::None, precedence });
+            let stands_alone = !opting_in.iter().any(|rival| is_within(rule, rival));
+            return stands_alone.then(|| Replication { rule: rule.clone(), key: EndKey::None, precedence, outranked });
         }
 
         let may_win = |rival: &&&ReplicationRule| match (rival.priority.known(), rule.priority.known()) {
@@ -203,7 +217,7 @@ impl Join {
             Key::Unstated => EndKey::Unknown(GapCause::NotLoaded),
             key => self.key_names.resolve(key, self.inventory.ends[to].region.as_ref(), bucket.account),
         };
-        Some(Replication { rule: rule.clone(), key, precedence })
+        Some(Replication { rule: rule.clone(), key, precedence, outranked })
     }
 
     fn add_replica(&mut self, original: usize, consumer: &Consumer, link: &Link, replica: &Replica) -> usize {
@@ -280,6 +294,7 @@ impl Join {
     /// Indexes the consumers by their keys.
     fn finish(self) -> Inventory {
         let mut inventory = self.inventory;
+        names::add_destinations(&mut inventory);
         for index in 0..inventory.ends.len() {
             let is_defined = inventory.ends[index].missing.is_none();
             for key in Vec::from_iter(inventory.keys_of(index).cloned()) {
@@ -301,6 +316,20 @@ impl Join {
         }
         inventory
     }
+}
+
+fn outranks(one: &ReplicationRule, other: &ReplicationRule) -> bool {
+    one.priority.known().zip(other.priority.known()).is_some_and(|(one, other)| one > other)
+}
+
+/// Returns whether a rule matches only objects of `outer`, or makes an exception from it. An unknown filter of `outer`
+/// has a problem of its own.
+fn is_within(rule: &ReplicationRule, outer: &ReplicationRule) -> bool {
+    let prefix = rule.filter.known().map_or("", |filter| &filter.prefix);
+    outer.filter.known().is_none_or(|filter| {
+        let is_exception = !prefix.is_empty() && outranks(rule, outer);
+        prefix.starts_with(&filter.prefix) && (!filter.has_tags || is_exception)
+    })
 }
 
 fn new_copy(row: Row, link: &Link, from: usize, to: usize) -> DataLink {

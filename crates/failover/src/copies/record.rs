@@ -2,7 +2,7 @@
 //!
 //! | Problem | Accepted by |
 //! |---|---|
-//! | It breaks | `--accept-gap` with the copy's exact name |
+//! | It breaks | `--accept-gap` with the copy's exact name, if the files show the surviving end |
 //! | It is unchecked | `--accept-gap` with a pattern that matches that name, or with the policies behind a doubt; `--accept-principal` with a user |
 //!
 //! `--accept-key` accepts neither, because a copy is what makes a key without a replica sound.
@@ -224,6 +224,12 @@ impl<'r> Record<'r> {
         let policy_name =
             |place| names_of(self.scene.lost.state, place).into_iter().find(|it| selection.accepts_name(it));
         let users = failure.filter(|failure| failure.activity.is_some()).map_or_default(|failure| failure.principals);
+
+        // That name accepts a destination that no file shows, which must not hide a break at the source.
+        let target = &inventory.ends[holder.end];
+        if breaks && (target.missing.is_some() || target.region.is_none()) {
+            return false;
+        }
 
         let (flag, names) = if selection.accepts_consumer(name, breaks) {
             (Flag::Gap, vec![name.clone()])

@@ -4,6 +4,7 @@
 //! the sources leave the context open, there is one *variant* of the request for each possibility. The request is
 //! allowed if all variants are, denied if none is, and otherwise undecided.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use keyrum_authz::{
@@ -55,6 +56,16 @@ impl<'a> Stock<'a> {
             _ => (&[false, true], None),
         };
         Self { end, key, bucket_keys, unknown_bucket_key }
+    }
+}
+
+impl Scene<'_> {
+    /// Returns the tails of the data that conditions on the encryption context single out for a principal.
+    pub(super) fn tails_in_conditions(&self, actor: &Actor, stock: &Stock<'_>) -> BTreeSet<String> {
+        let of_key = self.regional(stock.key).into_iter().flat_map(|regional| &regional.rules);
+        let conditions = actor.rules.iter().chain(&actor.control_rules).chain(of_key).flat_map(|rule| &rule.conditions);
+        let contexts = conditions.filter(|condition| condition.key.starts_with("kms:encryptioncontext:"));
+        contexts.flat_map(|condition| &condition.values).filter_map(|value| stock.end.tail_in(value, actor)).collect()
     }
 }
 

@@ -10,6 +10,8 @@ use crate::site::Actor;
 pub(crate) struct ResourcePolicy {
     pub(crate) policy: Policy,
     allows: Vec<(Statement, DataAllow)>,
+    /// The Deny statements without a condition.
+    denies: Vec<(Statement, DataAllow)>,
     /// The principals that its Allow statements about data actions name.
     pub(crate) allowed: Vec<NamedPrincipal>,
     /// Those that its Deny statements name.
@@ -27,8 +29,9 @@ impl ResourcePolicy {
         let policy = Policy::parse_stored(text).ok()?;
         let document = RawPolicy::parse(text)?;
 
-        let (allows, allowed, denied) = Default::default();
-        let mut parsed = Self { policy: policy.clone(), allows, allowed, denied, is_open: false, tests_callers: false };
+        let (allows, denies, allowed, denied) = Default::default();
+        let mut parsed =
+            Self { policy: policy.clone(), allows, denies, allowed, denied, is_open: false, tests_callers: false };
         for (statement, raw) in policy.statements().iter().zip(document.statements()) {
             let actions = DataActions::covered_by(statement);
             if actions.is_empty() {
@@ -39,6 +42,9 @@ impl ResourcePolicy {
             let named = statement.named_principals();
             if statement.is_deny() {
                 parsed.denied.extend_from_slice(named);
+                if !raw.has(Element::Condition) {
+                    parsed.denies.push((statement.clone(), DataAllow::new(actions, raw)));
+                }
             } else {
                 parsed.is_open |= raw.has(Element::NotPrincipal) || named.contains(&NamedPrincipal::Anyone);
                 parsed.allowed.extend_from_slice(named);
@@ -46,6 +52,12 @@ impl ResourcePolicy {
             }
         }
         Some(parsed)
+    }
+
+    /// Returns the Deny statements without a condition that name a principal or its account.
+    pub(crate) fn denies_for<'p>(&'p self, actor: &'p Actor) -> impl Iterator<Item = &'p DataAllow> {
+        let names = |it: &Statement| it.names(actor.requester(), actor.has_boundary) >= PrincipalMatch::Account;
+        self.denies.iter().filter(move |(statement, _)| names(statement)).map(|(_, deny)| deny)
     }
 
     /// Returns the Allow statements that name a principal. Naming the resource's own account, `owner`, gives nothing.

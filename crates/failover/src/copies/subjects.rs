@@ -19,6 +19,7 @@ use super::data_actions::replace_variables;
 use super::inventory::End;
 use super::services::Service;
 use crate::consumer::{Invented, Row};
+use crate::resolved_policies::PLACEHOLDER_PREFIX;
 use crate::site::Actor;
 use crate::values::OTHER;
 
@@ -72,6 +73,11 @@ impl End {
         Some(tail.replace('*', OTHER).replace('?', "0"))
     }
 
+    /// Returns whether a pattern may cover its data in AWS, although the files cannot show that.
+    pub(crate) fn may_be_meant_by(&self, pattern: &str) -> bool {
+        hides_its_end(pattern, self.row) || (self.invented == Invented::Name && has_open_name(pattern, self.row))
+    }
+
     /// Returns the ARN of the data with a tail.
     pub(crate) fn data_arn(&self, tail: &str) -> String {
         format!("{}{tail}", self.stem())
@@ -102,11 +108,27 @@ impl End {
     }
 }
 
+/// Returns whether a pattern may stand for any end of a row: it is an unknown value, or an access point of S3.
+fn hides_its_end(pattern: &str, row: Row) -> bool {
+    let is_access_point = |arn: ArnParts<'_>| arn.service == "s3" && arn.resource.starts_with("accesspoint/");
+    pattern.starts_with(PLACEHOLDER_PREFIX)
+        || (row == Row::Bucket && ArnParts::parse(pattern).is_some_and(is_access_point))
+}
+
+/// Returns whether a pattern has a `*` in the name of an end of a row, so that it may match a name that AWS generates.
+pub(crate) fn has_open_name(pattern: &str, row: Row) -> bool {
+    let name = Service::of(row).zip(ArnParts::parse(pattern)).and_then(|(service, arn)| {
+        arn.resource.strip_prefix(service.name_prefix).filter(|_| matches_wildcards(arn.service, service.name))
+    });
+    // A generated name has no slash.
+    name.and_then(|name| name.split('/').next()).is_some_and(|name| name.contains('*'))
+}
+
 /// Returns the text with which the name of every end of a row that a pattern matches starts, or `None` if the pattern
 /// is for another service. It is empty if the pattern may match any end.
 pub(crate) fn name_start(pattern: &str, row: Row) -> Option<&str> {
     let service = Service::of(row)?;
-    let Some(arn) = ArnParts::parse(pattern) else {
+    let Some(arn) = ArnParts::parse(pattern).filter(|_| !hides_its_end(pattern, row)) else {
         return Some("");
     };
     if !matches_wildcards(arn.service, service.name) {

@@ -19,7 +19,7 @@ use keyrum_types::Region;
 use super::audience::{Access, actions_of};
 use super::candidates::{Candidates, Tried};
 use super::data_actions::DataActions;
-use super::inventory::Holder;
+use super::inventory::{Holder, Replication};
 use super::problem::Problem;
 use super::record::{Failure, Record};
 use super::request::{Request, Stock, Verdict};
@@ -45,10 +45,16 @@ pub(super) struct Standby<'a> {
     pub(super) holder: Holder,
     pub(super) site: &'a Site<'a>,
     pub(super) stock: Stock<'a>,
-    /// The start of the names of the objects that it has.
-    pub(super) prefix: &'a str,
+    /// The rule by which it gets its objects, if it is a bucket's destination.
+    pub(super) rule: Option<&'a Replication>,
     /// Whether it is the original of a copy, and so may be where a role normally runs.
     pub(super) is_original: bool,
+}
+
+impl Standby<'_> {
+    fn may_have(&self, tail: &str) -> bool {
+        self.rule.is_none_or(|rule| rule.may_take(tail))
+    }
 }
 
 /// The Regions in which some principals can use some data.
@@ -121,6 +127,7 @@ impl UseCheck<'_> {
             let request =
                 Request::new(self.scene, (self.scene.lost, &self.lost), &actor.name, operation, &interest.tail);
             if !request.may_be_allowed() {
+                self.add_reader_of_other_key(&request, (group, &interest), record);
                 break;
             }
 
@@ -134,6 +141,40 @@ impl UseCheck<'_> {
             }
         }
         tried
+    }
+
+    /// Records a doubt about a principal that may read only this end, but may use only another end's key. It looks like
+    /// a standby role that was given the wrong key. `request` is one that no Allow permits.
+    fn add_reader_of_other_key(
+        &self,
+        request: &Request<'_>,
+        (group, interest): (&[Rc<Actor>], &Interest),
+        record: &mut Record<'_>,
+    ) {
+        if self.data_use.kind != UseKind::Read || interest.access() < Access::Allowed {
+            return;
+        }
+        let successors = self.successors(&group[0], interest);
+        let has_other_key = |it: &&Successor<'_>| {
+            it.request.actor.name == request.actor.name && it.request.side.is_some() && it.request.may_be_allowed()
+        };
+        let reads_only_here = successors.iter().all(|it| it.lacking_action.is_some());
+        let Some(other) = successors.iter().find(has_other_key).filter(|_| reads_only_here) else {
+            return;
+        };
+
+        let (end, region) = (self.lost.end, self.scene.lost.region());
+        let reason =
+            format!("It may read only there, but may decrypt only with the key in {}.", other.standby.site.region());
+        let fix = format!("Allow it kms:Decrypt on {} in {region}.", self.scene.key_name(end, self.lost.key));
+        let failure = Failure {
+            request,
+            verdict: &Verdict::Undecided(Doubt::Principal),
+            principals: group,
+            activity: Some(format!("{} {} in {region}", self.data_use.verb, end.name)),
+            remark: Remark::default(),
+        };
+        record.add_failure(other.standby.holder, Problem::unverified(Kind::DataAction, end, reason, fix), &failure);
     }
 
     /// Returns false for a principal that shows nothing about what the end is for, or that the user has not selected.
@@ -152,11 +193,8 @@ impl UseCheck<'_> {
         let actions = DataActions::of(self.data_use.actions);
 
         let mut tails = audience.tails(actor, end, actions);
-        tails.extend(self.standbys.iter().map(|standby| end.plain_tail(standby.prefix)));
-        let of_key = self.scene.regional(self.lost.key).into_iter().flat_map(|regional| &regional.rules);
-        let conditions = actor.rules.iter().chain(of_key).flat_map(|rule| &rule.conditions);
-        let contexts = conditions.filter(|condition| condition.key.starts_with("kms:encryptioncontext:"));
-        tails.extend(contexts.flat_map(|condition| &condition.values).filter_map(|value| end.tail_in(value, actor)));
+        tails.extend(self.standbys.iter().filter_map(|standby| Some(end.plain_tail(standby.rule?.prefix()))));
+        tails.extend(self.scene.tails_in_conditions(actor, &self.lost));
 
         let mut interests = Vec::from_iter(tails.into_iter().map(|tail| {
             let access = |action: &&'static str| (*action, audience.access(self.scene.lost, actor, end, action, &tail));
@@ -180,17 +218,25 @@ impl UseCheck<'_> {
             && !(is_elsewhere || actor.is_service() || actor.is_administrator)
     }
 
-    /// Returns the requests that may take over from a principal's, the expected one first.
-    fn successors(&self, actor: &Actor, interest: &Interest) -> Vec<Successor<'_>> {
-        let has_object = |standby: &&Standby<'_>| interest.tail.trim_prefix("/").starts_with(standby.prefix);
-        let mut standbys = Vec::from_iter(self.standbys.iter().filter(has_object));
-        // An object that no rule copies matters only to a key without a replica, which reports that.
-        if standbys.is_empty() {
-            standbys.extend(&self.standbys);
+    /// Returns the standbys at which to try the data with a tail.
+    fn standbys_for(&self, tail: &str) -> Vec<&Standby<'_>> {
+        let mut standbys = Vec::from_iter(self.standbys.iter().filter(|standby| standby.may_have(tail)));
+        // An object that no rule copies is reported as a partial copy. A new object needs no rule.
+        if standbys.is_empty() || self.data_use.kind != UseKind::Read {
+            return self.standbys.iter().collect();
         }
 
+        // An end that gets only tagged objects cannot take the place of one that gets all.
+        let complete = standbys.iter().filter(|standby| !standby.rule.is_some_and(Replication::needs_tags));
+        let ends = BTreeSet::from_iter(complete.map(|standby| standby.holder.end));
+        standbys.retain(|standby| ends.is_empty() || ends.contains(&standby.holder.end));
+        standbys
+    }
+
+    /// Returns the requests that may take over from a principal's, the expected one first.
+    fn successors(&self, actor: &Actor, interest: &Interest) -> Vec<Successor<'_>> {
         let mut successors = Vec::new();
-        for standby in standbys {
+        for standby in self.standbys_for(&interest.tail) {
             let name = if actor.is_service() {
                 translate(&actor.name, self.scene.lost.region(), standby.site.region())
             } else {
@@ -200,22 +246,33 @@ impl UseCheck<'_> {
                 UseKind::Update => vec![&name],
                 _ => self.scene.selection.successors(&name, standby.is_original).collect(),
             };
-            successors.extend(names.into_iter().map(|name| self.successor(standby, name, interest)));
+            successors.extend(names.into_iter().map(|name| self.successor(standby, (actor, name), interest)));
         }
         successors
     }
 
-    fn successor<'a>(&'a self, standby: &'a Standby<'a>, principal: &str, interest: &Interest) -> Successor<'a> {
+    fn successor<'a>(
+        &'a self,
+        standby: &'a Standby<'a>,
+        (actor, principal): (&Actor, &str),
+        interest: &Interest,
+    ) -> Successor<'a> {
         let Standby { site, stock, .. } = standby;
         let request = Request::new(self.scene, (site, stock), principal, self.data_use.operation, &interest.tail);
 
         // An unknown policy has a problem of its own.
         let needs_action =
             self.data_use.kind != UseKind::Update && !matches!(stock.end.policy, Some(Shown::Unknown(_)));
+        let (audience, tail) = (self.scene.audience, &interest.tail);
         let lacking = interest.actions.iter().find(|(action, access)| {
+            let is_denied_only_there = || {
+                audience.is_always_denied(&request.actor, stock.end, action, tail)
+                    && !audience.is_always_denied(actor, self.lost.end, action, tail)
+            };
             needs_action
                 && *access >= Access::Conditional
-                && self.scene.audience.access(site, &request.actor, stock.end, action, &interest.tail) < *access
+                && (audience.access(site, &request.actor, stock.end, action, tail) < *access
+                    || (*access == Access::Conditional && is_denied_only_there()))
         });
         let obstacle = self.scene.key_problem(stock.end, stock.key);
         Successor { standby, request, obstacle, lacking_action: lacking.map(|(action, _)| *action) }
@@ -247,17 +304,17 @@ impl UseCheck<'_> {
                 }
             };
             let outcomes = Vec::from_iter(successors.iter().map(|successor| (successor, verdict_of(successor))));
-            let serving = outcomes.iter().filter(|(successor, verdict)| rank(successor, verdict) == (false, 0));
-            let serving = Vec::from_iter(serving.map(|(successor, _)| successor.standby));
+            let (serving, failing) = split_outcomes(&outcomes, &interest.tail);
             if serving.is_empty() {
-                let closest = outcomes.iter().min_by_key(|(successor, verdict)| rank(successor, verdict));
+                let closest = failing.into_iter().min_by_key(|(successor, verdict)| rank(successor, verdict));
                 let (successor, verdict) = closest.expect("every principal has a successor");
                 self.add_failure(successor, verdict, (group, self.remark(request, &original, interest)), record);
                 return false;
             }
 
             if interest.access() > Access::None {
-                serving.iter().for_each(|standby| record.add_users(standby.holder, group));
+                let holding = serving.iter().filter(|standby| standby.may_have(&interest.tail));
+                holding.for_each(|standby| record.add_users(standby.holder, group));
                 self.add_reachable(group, &serving, found);
             }
         }
@@ -357,6 +414,22 @@ impl UseCheck<'_> {
             regions,
         });
     }
+}
+
+type Outcome<'a> = (&'a Successor<'a>, Verdict);
+
+/// Returns the standbys that serve the data with a tail, and the outcomes at those where no successor succeeds. The
+/// object may have come by any rule that may take it, so all of those for one end must succeed.
+fn split_outcomes<'a>(outcomes: &'a [Outcome<'a>], tail: &str) -> (Vec<&'a Standby<'a>>, Vec<&'a Outcome<'a>>) {
+    let succeeding = outcomes.iter().filter(|(successor, verdict)| rank(successor, verdict) == (false, 0));
+    let mut serving = Vec::from_iter(succeeding.map(|(successor, _)| successor.standby));
+    let fails = |(successor, _): &&Outcome<'_>| !serving.iter().any(|it| it.holder == successor.standby.holder);
+    let failing = Vec::from_iter(outcomes.iter().filter(fails));
+
+    for standby in failing.iter().map(|(successor, _)| successor.standby).filter(|it| it.may_have(tail)) {
+        serving.retain(|other| other.holder.end != standby.holder.end);
+    }
+    (serving, failing)
 }
 
 /// Returns a value that is smaller the closer a successor comes to serving a use. One that has the data action is the

@@ -2,9 +2,9 @@
 //!
 //! | Consumer | Key with a replica | Key without one |
 //! |---|---|---|
-//! | An end of a copy | Judged by `copies` | Judged by `copies`. Unchecked if the rules copy only part of a bucket |
+//! | An end of a copy | Judged by `copies`. Listed if the rules copy only part of a bucket | Judged by `copies`. Unchecked if the rules copy only part of a bucket |
 //! | Logs, metrics, a queue, a topic or a stream | Harmless | Harmless |
-//! | A bucket, secret, table or database without a copy | Listed | Breaks |
+//! | A bucket, secret, table or database without a copy | Listed. Unchecked if its rule is disabled | Breaks |
 //! | Anything else, such as an environment variable | Listed | Unchecked |
 //!
 //! A key without a replica passes if it has a copy, none of these findings, and no direct use (see `direct_uses`).
@@ -102,10 +102,15 @@ impl<'s> KeyCheck<'s> {
 
             if holders.is_empty() && names_ends {
                 self.add_uncopied_end(end, record);
-            } else if holders.is_empty() {
+            } else if !holders.is_empty() {
+                self.add_partial_copy(*index, &holders, is_copied, record);
+            } else if let Some(rule) = inventory.disabled_rules.get(index).filter(|_| !self.lacks_replica()) {
+                let problem = format!("{} has no copy in another Region", end.name);
+                let reason = format!("The rule of {rule} is disabled.");
+                let diagnosis = gap(Kind::UncopiedEnd, problem, reason, "Enable that rule", &end.name);
+                self.add_consumer_finding(diagnosis, (&end.name, end.source.as_ref()), record);
+            } else {
                 self.list(&end.name, "It has no copy in another Region.", record);
-            } else if is_copied {
-                self.add_partial_copy(*index, &holders, record);
             }
         }
 
@@ -138,8 +143,8 @@ impl<'s> KeyCheck<'s> {
         self.add_consumer_finding(diagnosis, named, record);
     }
 
-    /// Records a gap if a bucket's rules copy only some of its objects.
-    fn add_partial_copy(&self, index: usize, holders: &[Holder], record: &mut Record<'_>) {
+    /// Records a gap if a bucket's rules copy only some of its objects. A key with a replica only lists that.
+    fn add_partial_copy(&self, index: usize, holders: &[Holder], is_copied: bool, record: &mut Record<'_>) {
         let inventory = self.outage.inventory;
         let outgoing = holders.iter().map(|holder| &inventory.copies[holder.copy]).filter(|copy| copy.from == index);
         let rules = Vec::from_iter(outgoing.filter_map(|copy| copy.replication.as_ref()));
@@ -152,6 +157,9 @@ impl<'s> KeyCheck<'s> {
         let reason =
             "A filter, or a rule of higher priority that skips SSE-KMS, leaves out the other objects.".to_owned();
         let own_name = partial_copy_name(name);
+        if !is_copied {
+            return self.list(&own_name, &format!("Only a part of {name} is copied. {reason}"), record);
+        }
         let diagnosis = gap(Kind::PartialCopy, problem, reason, "Copy the whole bucket", &own_name);
         let name = if self.outage.selection.accepts_name(name) { name } else { &own_name };
         self.add_consumer_finding(diagnosis, (name, source.as_ref()), record);

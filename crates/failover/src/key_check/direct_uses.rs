@@ -8,6 +8,8 @@
 //! | A recorded call without a service | Breaks |
 //! | A role that may call KMS directly, and has no data action on any of the key's consumers | Breaks if a statement names the key or the role. Otherwise unchecked |
 //! | A permission or a recorded call for a service that has no consumer of the key | Unchecked |
+//! | Such a permission or call for a consumer's service, if the role's data actions are all on other resources | Unchecked |
+//! | A service principal that has no consumer of its own, and that no consumer admits | Unchecked |
 //!
 //! Trade-off: a role that reads a consumer and also calls KMS directly escapes, unless a call is recorded. Requiring
 //! `kms:ViaService` would close that, but most sound deployments omit it. The report states the assumption.
@@ -44,6 +46,9 @@ const ASSUMPTION: &str = "A role that uses a consumer of a single-Region key is 
 const DIRECT_FIX: &str = "Give that use a multi-Region key. If it goes only through a service, require kms:ViaService. \
                           If it need not fail over, use --accept-principal.";
 
+/// The services to which other services send messages, under policies that the check does not read.
+const MESSAGE_SERVICES: [&str; 3] = ["sqs", "sns", "kinesis"];
+
 /// Why a principal's use may be lost with the key.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Uncovered {
@@ -54,6 +59,8 @@ enum Uncovered {
     },
     /// It may use the key through this service.
     Service(String),
+    /// It may use the key for data that is at none of the consumers.
+    OtherData,
 }
 
 /// The consumers of one key.
@@ -162,13 +169,13 @@ impl<'s> KeyCheck<'s> {
         let PrincipalUses { comparison, uses, peers } = principal;
         let side = &comparison.lost;
         let members = || [&side.actor].into_iter().chain(peers).cloned();
+        let allowed = operations_of(uses.iter()) & Operations::cryptographic();
         if side.actor.is_service() {
-            return Vec::new();
+            return Vec::from_iter(self.uses_of_other_data(members(), allowed, consumers));
         }
 
         let mut uncovered = Vec::new();
         let mut services = BTreeMap::<String, Operations>::new();
-        let allowed = operations_of(uses.iter()) & Operations::cryptographic();
         for (probe, operations) in comparison.calls.into_iter().flat_map(|calls| &calls.requests) {
             match &probe.via_service {
                 _ if (*operations & allowed).is_empty() => {}
@@ -186,11 +193,16 @@ impl<'s> KeyCheck<'s> {
                 self.services_of(rule).for_each(|service| *services.entry(service).or_default() |= operations);
             }
         }
-        services.retain(|service, operations| !operations.is_empty() && !consumers.services.contains(service.as_str()));
-        if consumers.is_deferred {
-            services.clear();
+        for (name, operations) in services.into_iter().filter(|(_, all)| !all.is_empty() && !consumers.is_deferred) {
+            if consumers.services.contains(name.as_str()) {
+                // The check of the copies tries a role that has no data action of the service at all.
+                let actions = DataActions::of_service(&name);
+                let with_action = members().filter(|member| self.outage.audience().has_somewhere(member, actions));
+                uncovered.extend(self.uses_of_other_data(with_action, operations, consumers));
+            } else {
+                uncovered.push((Uncovered::Service(name), members().collect(), operations));
+            }
         }
-        uncovered.extend(services.into_iter().map(|(name, all)| (Uncovered::Service(name), members().collect(), all)));
 
         let direct =
             operations_of(uses.iter().filter(|usage| self.is_direct(side, usage))) & Operations::cryptographic();
@@ -220,6 +232,26 @@ impl<'s> KeyCheck<'s> {
             }
         }
         uncovered
+    }
+
+    /// Returns the use of those among some principals whose permission on the key no consumer explains.
+    fn uses_of_other_data(
+        &self,
+        principals: impl Iterator<Item = Rc<Actor>>,
+        operations: Operations,
+        consumers: &Consumers<'_>,
+    ) -> Option<(Uncovered, Vec<Rc<Actor>>, Operations)> {
+        let is_explained = |actor: &Actor| {
+            let mut services = actor.name.split('.').chain(MESSAGE_SERVICES);
+            // The check of the copies tries a role that only may have a data action.
+            let enough = if actor.is_service() { Access::Conditional } else { Access::Possible };
+            (actor.is_service() && services.any(|service| consumers.services.contains(service)))
+                || self.access_to_consumers(actor, consumers) >= enough
+                || self.may_get_data_action(actor)
+        };
+        let others = Vec::from_iter(principals.filter(|actor| !is_explained(actor)));
+        let is_found = !(others.is_empty() || operations.is_empty() || consumers.is_deferred);
+        is_found.then_some((Uncovered::OtherData, others, operations))
     }
 
     /// Returns whether a use may be a call that no service makes.
@@ -303,6 +335,13 @@ impl<'s> KeyCheck<'s> {
                 format!("{who} may call KMS directly"),
                 format!("No loaded policy is known to give it the data of one of the key's consumers. {lost_data}"),
                 DIRECT_FIX,
+            ),
+            Uncovered::OtherData => (
+                Cause::UnverifiedCopy,
+                Kind::UnjudgedConsumer,
+                format!("{who} may use it for data that no file shows"),
+                "No loaded policy is known to give it the data of one of the key's consumers.".to_owned(),
+                "Add the file that has that resource, or remove the permission. Or use --accept-principal.",
             ),
             Uncovered::Service(service) => (
                 Cause::UnverifiedCopy,

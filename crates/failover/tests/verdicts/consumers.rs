@@ -3,7 +3,8 @@
 //! | Line | Options | Effect |
 //! |---|---|---|
 //! | `consumer ROW NAME KEY` | `region`, `account`, `service`, `bucket-key`, `mentions` | Adds a consumer, by default in us-east-1 |
-//! | `link NAME rule BUCKET` | `key`, `role`, `opts-in`, `prefix`, `priority` | Adds a replication rule, by default with `role/copier` |
+//! | `link NAME rule BUCKET` | `key`, `role`, `opts-in`, `prefix`, `tags`, `priority` | Adds a replication rule, by default with `role/copier` |
+//! | `link NAME disabled BUCKET` | | Adds a disabled rule, with `role/copier` |
 //! | `link NAME replica REGION` | `key`, `failed` | Adds a replica |
 //! | `link NAME group ID`, `link NAME original ARN` | | Joins a global cluster, or names the original |
 //! | `link NAME unknown CAUSE` | | Adds a link that the file does not show |
@@ -85,9 +86,15 @@ pub(crate) fn add_link(consumer: &mut Consumer, line: &mut Line<'_>) {
             role: Shown::Known(expand(line.option("role").unwrap_or("role/copier"))),
             opts_in: Shown::Known(line.option("opts-in").is_none_or(parse)),
             key: line.option("key").map_or(Key::Unstated, key),
-            filter: Shown::Known(Filter { prefix: line.option("prefix").unwrap_or("").to_owned(), has_tags: false }),
+            filter: Shown::Known(Filter {
+                prefix: line.option("prefix").unwrap_or("").to_owned(),
+                has_tags: line.option("tags").is_some_and(parse),
+            }),
             priority: Shown::Known(line.option("priority").map_or(0, parse)),
         }),
+        "disabled" => {
+            Peer::Disabled { bucket: Some(format!("arn:aws:s3:::{target}")), role: Shown::Known(expand("role/copier")) }
+        }
         "replica" => Peer::Replica(Replica {
             region: parse(target),
             key: line.option("key").map_or(Key::Unstated, key),

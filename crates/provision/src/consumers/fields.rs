@@ -119,16 +119,16 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Reads a replication rule, or returns `None` if it is disabled. `destination` is the bucket's ARN, if that is known.
-    pub(super) fn rule(self, role: &Shown<String>, destination: Option<String>) -> Option<Peer> {
+    /// Reads a replication rule. `destination` is the bucket's ARN, if that is known.
+    pub(super) fn rule(self, role: &Shown<String>, destination: Option<String>) -> Peer {
         let bucket = match (self.flag(Field::Status), destination) {
-            (Shown::Known(false), _) => return None,
+            (Shown::Known(false), bucket) => return Peer::Disabled { bucket, role: role.clone() },
             (Shown::Known(true), Some(bucket)) => bucket,
-            _ => return Some(Peer::Unknown(self.unknowns.cause)),
+            _ => return Peer::Unknown(self.unknowns.cause),
         };
 
         let priority = self.text(Field::Priority).map_or(Some(0), |text| text.known()?.parse().ok());
-        Some(Peer::Destination(ReplicationRule {
+        Peer::Destination(ReplicationRule {
             bucket,
             account: self.known_text(Field::DestinationAccount).and_then(|account| account.parse().ok()),
             role: role.clone(),
@@ -136,7 +136,7 @@ impl<'a> Fields<'a> {
             key: self.key(Field::ReplicaKey).unwrap_or(Key::Unstated),
             filter: self.shown(self.filter()),
             priority: self.shown(priority),
-        }))
+        })
     }
 
     fn filter(self) -> Option<Filter> {

@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
         for rule in fields.blocks(Field::Rules, self.shape.block_fields) {
             let destination = rule.known_text(Field::Destination).and_then(|name| self.arn_of(&name));
             // A plan shows `"${aws_s3_bucket.a.arn}-copy"` as a reference to the source itself.
-            peers.extend(rule.rule(&role, destination.filter(|other| Some(other.as_str()) != arn)));
+            peers.push(rule.rule(&role, destination.filter(|other| Some(other.as_str()) != arn)));
         }
 
         let default_key = if store.row == Row::Table { Key::Unstated } else { Key::AwsManaged };

@@ -164,7 +164,11 @@ fn a_bucket_is_the_same_in_a_state_and_a_template() {
     ];
     check(&[stack], "A", &expected);
     check(&[parts("Enabled"), owner()], "aws_s3_bucket.a", &expected);
-    check(&[owner(), parts("Disabled")], "aws_s3_bucket.a", &["links:[]"]);
+    check(
+        &[owner(), parts("Disabled")],
+        "aws_s3_bucket.a",
+        &["peer:{disabled:", "!destination", "!bucket:arn:aws:s3:::stale"],
+    );
     check(&[owner()], "aws_s3_bucket.a", &["alias/stale", "bucket:arn:aws:s3:::stale", "opts_in:{known:false}"]);
 }
 

@@ -46,8 +46,9 @@ pub(super) fn note_consumers<'a>(evaluator: &'a Evaluator<'a>, report: &mut Repo
     }));
 
     let unknowns = Unknowns { cause: GapCause::NotLoaded, resolve: &|_, _| None };
-    for (index, consumer) in consumers::read(&resources, unknowns) {
-        let (_, resource, _) = found[index];
+    for (index, mut consumer) in consumers::read(&resources, unknowns) {
+        let (scope, resource, _) = found[index];
+        consumer.stack = Some(scope.stack.target.name.clone());
         report.notes.push((resource.stack, Note::Consumer(Box::new(consumer))));
     }
 }

@@ -8,12 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_authz::{Element, RawPolicy, RawStatement};
+use keyrum_control::failover::PLACEHOLDER_PREFIX;
 use keyrum_state::{PolicyArn, Role, State};
 use keyrum_types::account_id_of;
 
 use super::functions::Scope;
 use super::node::TemplateNode;
-use super::policy::PLACEHOLDER_PREFIX;
 use super::stacks::Resource;
 
 /// The actions that can change a verdict, or that have something else act with other permissions.

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use keyrum_authz::PolicyKind;
-use keyrum_control::failover::{Note, Origin};
+use keyrum_control::failover::{Note, Origin, ResolvedPolicy};
 use keyrum_state::{Identity, PolicyArn, aws_policies};
 
 use super::node::{Problem, Result, TemplateNode};
@@ -40,11 +40,21 @@ struct Definition {
     lines: Vec<Position>,
     /// The logical ID of the resource, if a policy is a resource of its own.
     resource: Option<String>,
+    /// The text of a policy with its derived values, if placeholders have replaced some.
+    resolved: Option<String>,
 }
 
 impl Definition {
     fn of(item: &Evaluated<'_>) -> Self {
-        Self { stack: item.resource.stack, at: item.resource.node.at.clone(), lines: Vec::new(), resource: None }
+        let at = item.resource.node.at.clone();
+        Self { stack: item.resource.stack, at, lines: Vec::new(), resource: None, resolved: None }
+    }
+
+    /// Returns the note with the resolved form of a policy that is stored as `text`, after the index of its stack.
+    fn resolved_note(&self, arn: &str, policy: Option<&String>, text: &str) -> Option<(usize, Note)> {
+        let (document, stored_digest) = (self.resolved.clone()?, ResolvedPolicy::digest_of(text));
+        let policy = ResolvedPolicy { arn: arn.to_owned(), policy: policy.cloned(), stored_digest, document };
+        Some((self.stack, Note::ResolvedPolicy(policy)))
     }
 }
 
@@ -112,13 +122,14 @@ impl Translation<'_> {
     /// Converts an identity policy of `item` to a validated JSON document. `node` may also be the policy as JSON text.
     fn read_policy(&mut self, item: &Evaluated<'_>, node: &TemplateNode) -> Result<InlinePolicy<Definition>> {
         let document = to_document(node, PolicyKind::Identity, self.report)?;
-        let definition = Definition { lines: document.statements, ..Definition::of(item) };
+        let definition = Definition { lines: document.statements, resolved: document.resolved, ..Definition::of(item) };
         Ok(InlinePolicy { definition, document: document.text })
     }
 
     /// Adds a managed policy. `item` defines it, or else refers to a policy whose `document` the user has supplied.
     fn add_managed_policy(&mut self, item: &Evaluated<'_>, name: IamName, document: &TemplateNode) -> Result<()> {
         let InlinePolicy { definition, document } = self.read_policy(item, document)?;
+        self.report.notes.extend(definition.resolved_note(&name.arn, None, &document));
         self.report.add_policy(&name.arn, None, definition.lines);
         let policy = ManagedPolicy {
             definition: (),
@@ -337,7 +348,8 @@ impl Translation<'_> {
             self.report.catalog.givers.extend(holder.givers(&self.holders[&name], |definition| definition.stack));
 
             // Record the lines of the inline policies under their final names.
-            for (policy, InlinePolicy { definition, .. }) in &holder.inline {
+            for (policy, InlinePolicy { definition, document }) in &holder.inline {
+                self.report.notes.extend(definition.resolved_note(&holder.arn, Some(policy), document));
                 self.report.add_policy(&holder.arn, Some(policy), definition.lines.clone());
                 if let Some(address) = definition.resource.clone().filter(|_| holder.is_created(&name)) {
                     let origin = Origin { arn: holder.arn.clone(), policy: Some(policy.clone()), address };

@@ -13,11 +13,13 @@
 //!
 //! In the same places, a placeholder also replaces a *derived* value: one that Keyrum computed for a resource that it
 //! does not create, such as a queue's ARN. The stored policy then stays the same when a later version of Keyrum can
-//! derive values for more resource types.
+//! derive values for more resource types. The failover check, which asks who reads a bucket, gets a *resolved* text that
+//! keeps the derived values.
 
 use std::collections::BTreeSet;
 
 use keyrum_authz::{Element, Policy, PolicyKind, RawPolicy};
+use keyrum_control::failover::PLACEHOLDER_PREFIX;
 use keyrum_types::{region_of, service_of};
 use serde_json::Value as Json;
 
@@ -32,13 +34,12 @@ use crate::position::Position;
 /// AddRoleToInstanceProfile. There, a placeholder matches no role, although the real value might have.
 const PASS_ROLE: &str = "iam:PassRole";
 
-/// The start of each placeholder.
-pub(super) const PLACEHOLDER_PREFIX: &str = "arn:aws:placeholder:::";
-
 /// A valid policy.
 pub(super) struct Document {
     /// The policy as JSON.
     pub(super) text: String,
+    /// The policy with its derived values, if placeholders have replaced some.
+    pub(super) resolved: Option<String>,
     /// The first line of each statement, in the order of the statements in `text`.
     pub(super) statements: Vec<Position>,
 }
@@ -67,17 +68,14 @@ pub(super) fn to_document(node: &TemplateNode, kind: PolicyKind, report: &mut Re
         Value::Text(text) => document::parse_value(text, &node.at)?,
         _ => node.clone(),
     };
-    if let Value::Map(fields) = &mut policy.value
-        && let Some(statements) = fields.get_mut("Statement")
-    {
-        for statement in one_or_many_mut(statements) {
-            let mut names = BTreeSet::new();
-            insert_placeholders(statement, &mut names);
-            if statement.one_or_many_of("Action").iter().any(|action| matches!(action.text(), Ok(PASS_ROLE))) {
-                report.pass_role_placeholders.extend(names.iter().cloned());
-            }
-            report.placeholders.append(&mut names);
+    let resolved = resolved_text(policy.clone(), kind);
+    for statement in statements_mut(&mut policy) {
+        let mut names = BTreeSet::new();
+        insert_placeholders(statement, is_missing_or_derived, &mut names);
+        if statement.one_or_many_of("Action").iter().any(|action| matches!(action.text(), Ok(PASS_ROLE))) {
+            report.pass_role_placeholders.extend(names.iter().cloned());
         }
+        report.placeholders.append(&mut names);
     }
 
     // Validate the result. A value that is still missing becomes an error here.
@@ -93,7 +91,27 @@ pub(super) fn to_document(node: &TemplateNode, kind: PolicyKind, report: &mut Re
     // Locate each statement. Lines within JSON text are not those of the file, so use the text's own line for those.
     let is_text = node.text().is_ok();
     let line = |statement: &TemplateNode| if is_text { node.at.clone() } else { statement.at.clone() };
-    Ok(Document { text, statements: policy.one_or_many_of("Statement").iter().map(line).collect() })
+    let resolved = resolved.filter(|resolved| *resolved != text);
+    Ok(Document { text, resolved, statements: policy.one_or_many_of("Statement").iter().map(line).collect() })
+}
+
+/// Returns a policy as JSON with placeholders only for its missing values, if that is valid.
+fn resolved_text(mut policy: TemplateNode, kind: PolicyKind) -> Option<String> {
+    for statement in statements_mut(&mut policy) {
+        insert_placeholders(statement, |node| node.require_known().is_err(), &mut BTreeSet::new());
+    }
+    Some(to_json(&policy).ok()?.to_string()).filter(|text| Policy::parse(text, kind).is_ok())
+}
+
+fn statements_mut(policy: &mut TemplateNode) -> &mut [TemplateNode] {
+    match &mut policy.value {
+        Value::Map(fields) => fields.get_mut("Statement").map_or_default(one_or_many_mut),
+        _ => &mut [],
+    }
+}
+
+fn is_missing_or_derived(node: &TemplateNode) -> bool {
+    node.first_missing_or_derived().is_some()
 }
 
 /// Adds the missing parts of a value to `needs`, the values that the user must supply. Omits those that a placeholder
@@ -104,7 +122,7 @@ pub(super) fn add_needs(node: &TemplateNode, needs: &mut Needs) {
     } else if node.find(&["Effect"]).is_some() {
         // Only a policy statement has an `Effect`.
         let mut statement = node.clone();
-        insert_placeholders(&mut statement, &mut BTreeSet::new());
+        insert_placeholders(&mut statement, is_missing_or_derived, &mut BTreeSet::new());
         statement.children().for_each(|field| add_needs(field, needs));
     } else {
         node.children().for_each(|child| add_needs(child, needs));
@@ -137,9 +155,13 @@ fn one_or_many_mut(node: &mut TemplateNode) -> &mut [TemplateNode] {
     }
 }
 
-/// Replaces a statement's missing and derived values in the places that the module comment lists. Adds their names to
-/// `placeholders`.
-fn insert_placeholders(statement: &mut TemplateNode, placeholders: &mut BTreeSet<String>) {
+/// Replaces a statement's values for which `is_replaced` holds, in the places that the module comment lists. Adds their
+/// names to `placeholders`.
+fn insert_placeholders(
+    statement: &mut TemplateNode,
+    is_replaced: fn(&TemplateNode) -> bool,
+    placeholders: &mut BTreeSet<String>,
+) {
     let accepts_any = accepts_any_placeholder(statement);
     let mut placeholder_for = |node: &TemplateNode| {
         let name = node.first_missing_or_derived().unwrap_or_default();
@@ -152,7 +174,7 @@ fn insert_placeholders(statement: &mut TemplateNode, placeholders: &mut BTreeSet
         return;
     };
     for (name, field) in fields {
-        if field.first_missing_or_derived().is_none() {
+        if !is_replaced(field) {
             continue;
         }
         match name.as_str() {
@@ -163,7 +185,7 @@ fn insert_placeholders(statement: &mut TemplateNode, placeholders: &mut BTreeSet
             }
             "Resource" | "NotResource" => {
                 for entry in one_or_many_mut(field) {
-                    if entry.first_missing_or_derived().is_some() && (accepts_any || is_other_services_arn(entry)) {
+                    if is_replaced(entry) && (accepts_any || is_other_services_arn(entry)) {
                         *entry = placeholder_for(entry);
                     }
                 }

@@ -36,9 +36,8 @@ impl State {
             return Err("an earlier version of Keyrum has reduced it, so reduce the original instead".to_owned());
         }
 
-        let mut roles = MentionedRoles::default();
-        roles.scan(original);
-        let file = ReducedFile { keyrum_reduced: READING_LEVEL, mentioned_roles: roles.arns(), terraform: self };
+        let mentioned_roles = MentionedRoles::arns_in(original);
+        let file = ReducedFile { keyrum_reduced: READING_LEVEL, mentioned_roles, terraform: self };
         Ok(serde_json::to_string_pretty(&file).expect("a state has only text keys") + "\n")
     }
 
