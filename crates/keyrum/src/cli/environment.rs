@@ -44,7 +44,10 @@ pub(crate) fn parse() -> Result<Cli, ExitCode> {
 /// because of a variable that they would not read anyway.
 fn reads_settings(command: &CliCommand) -> bool {
     use CliCommand::{Dev, Failover, Lab, Policy, Project};
-    matches!(command, Dev(_) | Project(_) | Failover(super::Failover::Check(_)) | Policy(_) | Lab(super::Lab::Explore(_)))
+    matches!(
+        command,
+        Dev(_) | Project(_) | Failover(super::Failover::Check(_)) | Policy(_) | Lab(super::Lab::Explore(_))
+    )
 }
 
 /// Returns a message for each variable that is misspelled or was removed.

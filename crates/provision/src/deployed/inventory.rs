@@ -20,8 +20,8 @@ use serde_json::Value;
 use twox_hash::XxHash3_128;
 
 use super::report::{Definition, Report};
-pub(super) use crate::consumers::parse_key_id;
 use crate::catalog::ALIAS;
+pub(super) use crate::consumers::parse_key_id;
 use crate::description::WantedState;
 use crate::holders::{self, HolderKind, HolderName, Holders};
 use crate::skip::{Harmless, Kept, Skip};

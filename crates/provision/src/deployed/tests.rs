@@ -99,7 +99,8 @@ fn check(texts: &[String], expected: &[&str]) {
 
     if text.starts_with("  stack") {
         let reduced = Vec::from_iter(texts.iter().map(|text| super::reduce(text).unwrap_or_else(|_| text.clone())));
-        let lines = |text: &str| Vec::from_iter(text.lines().map(|it| it.split("; skipped ").next().map(str::to_owned)));
+        let lines =
+            |text: &str| Vec::from_iter(text.lines().map(|it| it.split("; skipped ").next().map(str::to_owned)));
         assert_eq!(lines(&read(&reduced)), lines(&text));
     }
 }

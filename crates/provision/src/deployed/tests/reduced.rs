@@ -11,7 +11,11 @@ fn with_secrets() -> Vec<Resource> {
     vec![
         ("aws_kms_external_key", "k", json!({ "arn": key_arn("us-east-1"), "key_material_base64": SECRET })),
         ("aws_kms_grant", "g", json!({ "key_id": ID, "grant_token": SECRET })),
-        ("aws_secretsmanager_secret_version", "v", json!({ "id": SECRET, "secret_string": format!("{SECRET} {TOKEN}") })),
+        (
+            "aws_secretsmanager_secret_version",
+            "v",
+            json!({ "id": SECRET, "secret_string": format!("{SECRET} {TOKEN}") }),
+        ),
         ("aws_db_instance", "d", json!({ "identifier": "d", "password": SECRET, "description": SECRET })),
         ("aws_cloudformation_stack", "s", json!({ "template_body": template, "parameters": { "A": SECRET } })),
         ("aws_lambda_function", "f", json!({ "role": "arn:aws:iam::111122223333:role/far", "name": SECRET })),
@@ -73,7 +77,8 @@ fn a_file_of_another_version_does_not_pass() {
 fn a_file_of_the_first_level_loads() {
     let to_key = json!({ "made_from": ["aws_kms_key.k.arn"], "is_complete": true });
     let region = json!({ "region": "us-east-1" });
-    let link = json!({ "path": "target_key_id", "pointer": "/target_key_id", "target": "aws_kms_key.k", "attribute": "id" });
+    let link =
+        json!({ "path": "target_key_id", "pointer": "/target_key_id", "target": "aws_kms_key.k", "attribute": "id" });
     let instances = json!([
         { "address": "aws_kms_key.k", "type": "aws_kms_key", "attributes": region, "is_new": true, "is_changed": true },
         { "address": "aws_kms_alias.a", "type": "aws_kms_alias", "attributes": { "name": "alias/a" },
@@ -83,10 +88,18 @@ fn a_file_of_the_first_level_loads() {
         { "address": "s", "type": "aws_secretsmanager_secret", "attributes": region, "fields": { "kms_key_id": to_key } },
         { "address": "f", "type": "aws_lambda_function", "scan": { "mentions": [{ "digest": "ab" }], "has_unknown_key": true } },
     ]);
-    let plan = json!({ "is_plan": true, "instances": instances, "consumers": consumers, "commands": ["c"], "actions": ["a"] });
+    let plan =
+        json!({ "is_plan": true, "instances": instances, "consumers": consumers, "commands": ["c"], "actions": ["a"] });
 
     let text = read(&[json!({ "keyrum_reduced": 1, "terraform": plan }).to_string()]);
-    for part in ["[alias/a]", "key:{named:arn:aws:kms:", "digest:ab", "unknown:known-after", "c: its provisioner", "a: the plan invokes"] {
+    for part in [
+        "[alias/a]",
+        "key:{named:arn:aws:kms:",
+        "digest:ab",
+        "unknown:known-after",
+        "c: its provisioner",
+        "a: the plan invokes",
+    ] {
         assert!(text.contains(part), "{part} is not in:\n{text}");
     }
 }

@@ -312,7 +312,8 @@ fn actions_and_unknown_modes_are_gaps() {
     let with = |member: &str, entry: Value| {
         [json!({ "format_version": "1.2", "planned_values": shown_values(&keys()), member: [entry] }).to_string()]
     };
-    let action = |kind: &str| with("action_invocations", json!({ "address": format!("action.{kind}.a"), "type": kind }));
+    let action =
+        |kind: &str| with("action_invocations", json!({ "address": format!("action.{kind}.a"), "type": kind }));
     check(&action("aws_lambda_invoke"), &["{gap:{name:action.aws_lambda_invoke.a,"]);
     check(&action("aws_cloudfront_create_invalidation"), &["!{gap", "possible-gap:{name:action."]);
 
