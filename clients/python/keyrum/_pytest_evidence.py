@@ -40,12 +40,12 @@ def watch_errors(test: CodeType | None, on_error: Callable[[BaseException], None
         notice(caught[1])
         fill(info, caught)
 
-    def trace(frame: FrameType, event: str, argument: Any) -> Any:
+    def trace(frame: FrameType, event: Any, argument: Any) -> Any:
         other_local = None if other is None else other(frame, event, argument)
         # The trace function of coverage.py installs itself again whenever it sees a call.
         sys.settrace(trace)
 
-        def trace_test(frame: FrameType, event: str, argument: Any) -> Any:
+        def trace_test(frame: FrameType, event: Any, argument: Any) -> Any:
             if event == "exception":
                 notice(argument[1])
             if other_local is not None:
