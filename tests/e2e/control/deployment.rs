@@ -63,9 +63,10 @@ async fn extended_the_cdk_failover_is_denied_in_every_mode() {
         return;
     }
     let program = "python3 fixtures/failover.py";
-    project
-        .expect_denial(&format!("./keyrum lab explore {SEED} --role orders --call Decrypt --fault outage -- {program}"))
-        .await;
+    let explore = format!("./keyrum lab explore {SEED} --role orders --call Decrypt --fault outage -- {program}");
+    let text = project.expect(1, &explore).await;
+    assert!(text.contains("after a failover, Decrypt fails with AccessDeniedException"), "{text}");
+    project.expect_denial("true").await;
     for mode in ["dev", "cluster up"] {
         let start = format!("exec ./keyrum {mode} {SEED} --nodes 1 --port 0 --data data --ready-file ready");
         let mut server = project.shell(&start).stdout(Stdio::null()).spawn().unwrap();
