@@ -84,9 +84,10 @@ mod tests {
     use super::*;
 
     /// The commands without `--endpoint`, and why.
-    const WITHOUT_ENDPOINT: [(&str, &str); 11] = [
+    const WITHOUT_ENDPOINT: [(&str, &str); 12] = [
         ("dev", "starts a cluster"),
         ("project", "reads a file"),
+        ("failover reduce", "reads a file"),
         ("node", "starts a node"),
         ("endpoint", "starts an endpoint"),
         ("cluster up", "starts a cluster"),
