@@ -59,3 +59,23 @@ async fn a_test_topology_requires_waits() {
     cluster.run_keyrum("test", &["settle"]).await;
     assert_eq!(rotations().await, 1);
 }
+
+/// Catches healthy Regions that count as diverged because a waiting message has been replaced.
+#[tokio::test]
+async fn a_replaced_message_is_no_lost_write() {
+    let regions = vec![(DEFAULT_REGION, 1), ("eu-west-1", 1)];
+    let extra_config = "hold_transient = '5m'".to_owned();
+    let cluster =
+        Cluster::up(&ClusterSpec { regions, require_waits: None, extra_config, ..ClusterSpec::one_region(1) }).await;
+    let kms = sdk::client(cluster.endpoint(), DEFAULT_REGION, "test");
+    let key = kms.create_key().multi_region(true).send().await.unwrap().key_metadata.unwrap().key_id;
+    kms.replicate_key().key_id(&key).replica_region("eu-west-1").send().await.unwrap();
+    cluster.run_keyrum("test", &["settle"]).await;
+
+    cluster.fault(&["hold"]).await;
+    kms.enable_key_rotation().key_id(&key).send().await.unwrap();
+    kms.rotate_key_on_demand().key_id(&key).send().await.unwrap();
+    let status = String::from_utf8(cluster.try_command(&["status"]).await.stdout).unwrap();
+    assert!(status.contains("waiting for delivery"), "{status}");
+    assert!(!status.contains("diverged") && !status.contains("repair"), "{status}");
+}

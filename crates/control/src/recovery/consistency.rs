@@ -29,6 +29,9 @@ pub struct ConsistencyReport {
     pub diverged: BTreeSet<Region>,
 }
 
+/// For each sender and receiver, the number of the last message that the receiver has acknowledged.
+type Acknowledged = BTreeMap<(Region, Region), u64>;
+
 /// The advice for a difference whose cause is in an unknown Region.
 pub(super) const RECONCILE_ANY: &str = "Run `keyrum cluster reconcile REGION` with the Region that lost data";
 
@@ -64,6 +67,7 @@ pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<C
     let mut leaders = BTreeMap::new();
     let mut reconciler = Reconciler::default();
     let mut has_broken_channel = false;
+    let mut acknowledged = Acknowledged::new();
     for region in &cluster.order {
         let client = RegionClient::of(cluster, region);
         let statuses = statuses_in(nodes, region);
@@ -85,13 +89,15 @@ pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<C
         reconciler.regions.insert(region.clone(), client);
         // A channel, which carries the messages between two Regions, breaks when those Regions have diverged.
         has_broken_channel |= leader.channels.iter().any(|channel| channel.broken.is_some());
+        acknowledged
+            .extend(leader.channels.into_iter().map(|channel| ((region.clone(), channel.to), channel.delivered)));
     }
     if let Ok(data_dir) = DataDir::read(cluster.directory()) {
         reconciler.removed = data_dir.record().removed_regions.clone();
     }
 
     let comparing = async {
-        let mut diverged = diverged_regions(&reconciler).await?;
+        let mut diverged = diverged_regions(&reconciler, &acknowledged).await?;
         let mut differences = differences(cluster, &reconciler, &diverged, has_broken_channel).await?;
         for (region, other) in reconciler.unreconciled_pairs().await? {
             if !reconciler.regions.contains_key(&other) && cluster.order.contains(&other) {
@@ -112,14 +118,16 @@ pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<C
 ///
 /// A Region records such a loss soon after its start. Until then, its message counters are lower than another Region
 /// knows them to be. They only grow, so a later view of it cannot be behind for any other reason.
-async fn diverged_regions(reconciler: &Reconciler) -> Result<BTreeSet<Region>, Failure> {
+async fn diverged_regions(reconciler: &Reconciler, acknowledged: &Acknowledged) -> Result<BTreeSet<Region>, Failure> {
     let mut diverged = reconciler.regions_awaiting_reconciliation().await?;
     let (earlier, later) = (reconciler.views().await?, reconciler.views().await?);
     for (witness, view) in &earlier {
         for (region, known) in view.channels.iter().filter(|(region, _)| !view.removed.contains(region)) {
             let Some(own_view) = later.get(region).filter(|own| !own.removed.contains(witness)) else { continue };
             let own = own_view.channels.get(witness).copied().unwrap_or_default();
-            if own.sent < known.cursor || own.cursor < known.delivered {
+            // A view's `delivered` also counts the messages that later ones have replaced, and that never arrive.
+            let delivered = acknowledged.get(&(witness.clone(), region.clone())).copied().unwrap_or_default();
+            if own.sent < known.cursor || own.cursor < delivered {
                 diverged.insert(region.clone());
             }
         }
