@@ -54,7 +54,7 @@ impl KeyCheck<'_> {
     }
 
     fn needs_evidence(&self) -> bool {
-        // `--principal` asks about some principals, and not about whoever uses the key.
+        // `--principal` asks about some principals, and not about all users of the key.
         let is_for_account = self.outage.selection.includes_account_of(&self.lost.root_arn(self.lost.key.account));
         is_for_account
             && !self.operations.is_empty()

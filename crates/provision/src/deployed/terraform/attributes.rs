@@ -129,7 +129,7 @@ impl Attributes {
                 (name, Value::String(text)) if EMBEDDED.contains(&name) && !text.is_empty() => {
                     *text = unread::decisive_words(text);
                 }
-                // The session of whoever ran Terraform shows only the account.
+                // The session in which Terraform ran shows only the account.
                 ("arn", Value::String(arn)) if let Some((start, _)) = arn.split_once(":assumed-role/") => {
                     *arn = format!("{start}:assumed-role");
                 }
