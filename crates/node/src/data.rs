@@ -72,7 +72,7 @@ pub use identity::{Claim, FileId, Presence};
 pub use multi_host::bundle::{Bundle, BundleError, TOPOLOGY};
 pub use multi_host::gossip::{MembershipGossip, NodePlacement};
 pub use multi_host::key_copies::{HostKeyFiles, KeyCopy};
-pub use record::{ClusterRecord, NodeRecord, RegionRecord, UnlistedRegions};
+pub use record::{ClusterManifest, ManifestNode, ManifestRegion, UnlistedRegions};
 pub use stored_topology::{store_changed_protections, store_topology};
 pub use test_snapshot::{DataSnapshot, KeyFileContents};
 
@@ -101,7 +101,7 @@ const REGION_KEY: &str = "region.key";
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
-    record: ClusterRecord,
+    record: ClusterManifest,
     /// Whether the cluster is being created or reset, so that `initialize` may generate domain keys.
     is_new: bool,
     /// What existed at `root` before the directory was claimed.
@@ -304,7 +304,7 @@ impl DataDir {
         }
     }
 
-    fn in_memory(root: PathBuf, record: ClusterRecord) -> Self {
+    fn in_memory(root: PathBuf, record: ClusterManifest) -> Self {
         Self {
             root,
             record,
@@ -445,9 +445,9 @@ impl DataDir {
     }
 
     /// Adds a node to `cluster.json`, and assigns it free ports.
-    pub fn add_node(&mut self, node: &NodeName, entropy: &dyn Entropy) -> Result<NodeRecord, DataError> {
+    pub fn add_node(&mut self, node: &NodeName, entropy: &dyn Entropy) -> Result<ManifestNode, DataError> {
         self.check_unused(node)?;
-        let mut record = NodeRecord::without_ports(node.id);
+        let mut record = ManifestNode::without_ports(node.id);
         record.address = self.record.next_address(&node.region);
         // Only the IP address matters here, so the port is a placeholder.
         let ip = record.listen_address(0).ip();
@@ -491,7 +491,7 @@ impl DataDir {
         Ok(())
     }
 
-    fn region_mut(&mut self, name: &Region) -> Result<&mut RegionRecord, DataError> {
+    fn region_mut(&mut self, name: &Region) -> Result<&mut ManifestRegion, DataError> {
         let region = self.record.regions.iter_mut().find(|region| region.name == *name);
         region.ok_or_else(|| DataError::NoSuchRegion { region: name.clone() })
     }
@@ -529,7 +529,7 @@ impl InitialContents {
 
 /// Reads the cluster record, or its spare copy if necessary. Returns `None` if there is no cluster, and
 /// fails if nodes have data but the record is missing.
-fn read_record_checked(root: &Path) -> Result<Option<ClusterRecord>, DataError> {
+fn read_record_checked(root: &Path) -> Result<Option<ClusterManifest>, DataError> {
     let record = read_record(root)?;
     match find_node_data(root).filter(|_| record.is_none()) {
         Some(data) => Err(DataError::RecordMissing { dir: root.to_owned(), data }),

@@ -22,7 +22,7 @@ use crate::records::family::{AwaitedImport, Family, Message, Stamp};
 use crate::records::rotation::Rotation;
 use crate::records::stack::StackResource;
 use crate::{
-    BackingKeyLink, DomainKeyConfirmation, Grant, IdentityName, IdentityRecord, IdentityUpdate, Imports, Key, KeyRef,
+    BackingKeyLink, DomainKeyConfirmation, Grant, IdentityName, IdentityRow, IdentityUpdate, Imports, Key, KeyRef,
     KeyStore, KeyUse, MaterialVersion, ResealedSecrets,
 };
 
@@ -273,7 +273,7 @@ pub enum Event {
     /// An identity was created or replaced. The update is queued for the subscribed Regions.
     IdentityPut {
         /// The complete identity, with its secrets sealed.
-        record: IdentityRecord,
+        record: IdentityRow,
     },
     /// An identity was deleted. The deletion is queued for the subscribed Regions.
     IdentityDeleted {

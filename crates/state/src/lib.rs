@@ -82,14 +82,14 @@ pub use records::domain_key::{
     DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets, SecretBinding, SecretLocation,
 };
 pub use records::family::{
-    AwaitedImport, Family, FamilyRecord, Message, ReplicaSettings, RosterEntry, SharedImports, SharedRotation, Stamp,
-    Transition,
+    AwaitedImport, Family, FamilyDefinition, Message, ReplicaSettings, RosterEntry, SharedImports, SharedRotation,
+    Stamp, Transition,
 };
 pub use records::feature_level::{FEATURE_LEVEL_SUPPORTED, Feature};
 pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
 pub use records::group::{Group, InstanceProfile};
 pub use records::identity::{
-    AccessKey, Account, Identity, IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate, Role,
+    AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate, Role,
     SessionKey, User, access_key_secret_name, session_key_secret_name,
 };
 pub use records::import::{ImportDetails, ImportTerms, Imports};

@@ -4,7 +4,7 @@
 //! failed addition is rolled back, or else can be finished by repeating it. A node is *recorded* once the data
 //! directory's `cluster.json` lists it, which happens before it joins its Raft group.
 
-use keyrum_node::data::NodeRecord;
+use keyrum_node::data::ManifestNode;
 use keyrum_peers::NodeName;
 use keyrum_runtime::lock;
 use keyrum_terminal::output;
@@ -74,7 +74,7 @@ impl Supervisor {
     }
 
     /// Resumes an interrupted addition of a node that is recorded.
-    async fn finish_adding(&self, node: &NodeName, record: NodeRecord) -> Result<(), SupervisorError> {
+    async fn finish_adding(&self, node: &NodeName, record: ManifestNode) -> Result<(), SupervisorError> {
         // A promotion may have taken effect, wholly or in part, although its command failed. Repeating it is harmless.
         let is_unfinished = lock(&self.unfinished_additions).contains(node);
         let check_can_join = |group: &GroupStatus| match group.check_can_join(node) {
@@ -96,7 +96,7 @@ impl Supervisor {
     }
 
     /// Adds a running node to its Raft group as a learner, promotes it once it has caught up, and updates the routes.
-    async fn join(&self, node: &NodeName, record: NodeRecord, group: &GroupStatus) -> Result<(), SupervisorError> {
+    async fn join(&self, node: &NodeName, record: ManifestNode, group: &GroupStatus) -> Result<(), SupervisorError> {
         group.join(node, record.peer_address(), self.wait_until_down(node)).await?;
         self.host.update_routes(&self.data_dir());
         Ok(())

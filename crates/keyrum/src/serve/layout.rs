@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 
 use keyrum_endpoint::RequestScope;
-use keyrum_node::data::{DataDir, RegionRecord};
+use keyrum_node::data::{DataDir, ManifestRegion};
 use keyrum_node::deployment::{Deployment, SeedSource, default_account};
 use keyrum_provision::contents::{InitialContents, SeedOptions};
 use keyrum_provision::first_use::FirstUsePolicy;
@@ -147,7 +147,7 @@ fn flag_settings(deployment: &Deployment) -> local_kms_env::Settings {
 
 /// Returns the Regions from the settings, or else from the existing data directory, or else the default Regions. The
 /// seed file may add more.
-fn initial_regions(settings: &local_kms_env::Settings, recorded: &[RegionRecord]) -> Vec<Region> {
+fn initial_regions(settings: &local_kms_env::Settings, recorded: &[ManifestRegion]) -> Vec<Region> {
     let mut region_names = settings.regions.clone();
     if region_names.is_empty() {
         region_names.extend(recorded.iter().map(|region| region.name.clone()));

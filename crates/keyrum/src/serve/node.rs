@@ -20,7 +20,7 @@ use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_crypto::Unlock;
 use keyrum_endpoint::console::ConsoleHandler;
 use keyrum_node::assembly::{NodeError, RunningNode, Storage};
-use keyrum_node::data::{DataDir, NodeRecord};
+use keyrum_node::data::{DataDir, ManifestNode};
 use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::topology::{Address, Topology};
 use keyrum_operator::identities;
@@ -82,7 +82,7 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
 
 /// Everything that the node needs to start, and to restart.
 struct NodeSetup {
-    record: NodeRecord,
+    record: ManifestNode,
     unlock: Unlock,
     data_dir: DataDir,
     name: NodeName,
@@ -220,7 +220,7 @@ fn create_console(
     topology: &Topology,
     data_dir: &DataDir,
     name: &NodeName,
-    record: &NodeRecord,
+    record: &ManifestNode,
 ) -> Result<Option<Arc<dyn ConsoleHandler>>, Failure> {
     let Some(access) = console::access(&args.console, topology, data_dir, name)? else {
         return Ok(None);

@@ -13,7 +13,7 @@ use keyrum_server::http::{Options, Server};
 use tokio::time::{Instant, sleep};
 
 use super::{NodeError, PREVIOUS_PROCESS_POLL_INTERVAL, PREVIOUS_PROCESS_WAIT};
-use crate::data::NodeRecord;
+use crate::data::ManifestNode;
 use crate::ports;
 use crate::topology::Address;
 
@@ -42,7 +42,7 @@ pub(super) async fn wait_for_ports(addresses: &[SocketAddr]) {
 }
 
 /// Returns the `World` for connections to peers. A node with its own loopback address connects from that address.
-pub(super) fn peers_world(world: &World, record: &NodeRecord) -> World {
+pub(super) fn peers_world(world: &World, record: &ManifestNode) -> World {
     let mut world = world.clone();
     // Between hosts, the kernel's routing selects the source address.
     if let Address::Ip(IpAddr::V4(own_ip)) = record.address

@@ -17,7 +17,7 @@ use super::blueprint::Blueprint;
 use super::listeners::peers_world;
 use super::startup_checks::StartFiles;
 use super::{NodeError, StartupFiles, Storage, admin_limits, api_options, endpoint_settings, store_config};
-use crate::data::{DataDir, NodeRecord, RegionRecord};
+use crate::data::{DataDir, ManifestNode, ManifestRegion};
 use crate::topology::Topology;
 
 /// Returns the blueprint of a node in `data_dir`. `unlock` opens the domain key file if that file is locked.
@@ -79,8 +79,8 @@ struct ListedNode<'a> {
     data_dir: &'a DataDir,
     topology: &'a Topology,
     name: &'a NodeName,
-    record: NodeRecord,
-    region: &'a RegionRecord,
+    record: ManifestNode,
+    region: &'a ManifestRegion,
 }
 
 impl<'a> ListedNode<'a> {

@@ -8,7 +8,7 @@ use keyrum_crypto::RegionPublicKey;
 use keyrum_peers::NodeName;
 use keyrum_types::{NodeId, Region};
 
-use super::{ClusterRecord, DataDir, DataError, NodeRecord, REGION_KEY, RegionRecord, left_file};
+use super::{ClusterManifest, DataDir, DataError, ManifestNode, ManifestRegion, REGION_KEY, left_file};
 use crate::topology::localhost;
 
 impl DataDir {
@@ -18,7 +18,7 @@ impl DataDir {
     }
 
     /// Returns the contents of `cluster.json`.
-    pub fn record(&self) -> &ClusterRecord {
+    pub fn record(&self) -> &ClusterManifest {
         &self.record
     }
 
@@ -50,7 +50,7 @@ impl DataDir {
     /// Returns the public keys of the Regions that the Region `own` knows, including its own. Each key was *pinned*,
     /// that is, recorded in `cluster.json`, when its Region was created.
     pub fn pinned_keys(&self, own: &Region) -> Result<BTreeMap<Region, RegionPublicKey>, DataError> {
-        let pinned = |region: &RegionRecord| {
+        let pinned = |region: &ManifestRegion| {
             let text = region.public_key.as_deref().unwrap_or_default();
             let key = text.parse().map_err(|error| DataError::Unreadable {
                 file: self.root.join("cluster.json"),
@@ -153,20 +153,20 @@ impl DataDir {
     }
 
     /// Returns a node's record, which has its address and ports.
-    pub fn node(&self, node: &NodeName) -> Option<NodeRecord> {
+    pub fn node(&self, node: &NodeName) -> Option<ManifestNode> {
         let region = self.region(&node.region)?;
         region.nodes.iter().find(|record| record.id == node.id).cloned()
     }
 
     /// Returns a Region's record.
-    pub fn region(&self, name: &Region) -> Option<&RegionRecord> {
+    pub fn region(&self, name: &Region) -> Option<&ManifestRegion> {
         self.record.regions.iter().find(|region| region.name == *name)
     }
 
     /// Returns the nodes of all Regions, in the order of `cluster.json`.
     pub fn nodes(&self) -> Vec<NodeName> {
-        let names_in = |region: &RegionRecord| -> Vec<NodeName> {
-            let name = |node: &NodeRecord| NodeName { region: region.name.clone(), id: node.id };
+        let names_in = |region: &ManifestRegion| -> Vec<NodeName> {
+            let name = |node: &ManifestNode| NodeName { region: region.name.clone(), id: node.id };
             region.nodes.iter().map(name).collect()
         };
         self.record.regions.iter().flat_map(names_in).collect()

@@ -16,7 +16,7 @@ use std::time::Duration;
 use keyrum_peers::{NodeName, RemovedNodes, certs};
 
 use super::port_assignment::plan_of;
-use super::record::ClusterRecord;
+use super::record::ClusterManifest;
 use super::{DataDir, DataError, lock, lock_within, read_record, restore_record_from_spare};
 use crate::topology::Topology;
 
@@ -24,7 +24,7 @@ use crate::topology::Topology;
 /// while it derives a key with Argon2, which takes seconds on a busy host.
 const COMMAND_WAIT: Duration = Duration::from_secs(30);
 
-impl ClusterRecord {
+impl ClusterManifest {
     /// Copies the nodes' addresses and ports from a topology. Nodes that the topology does not list are unchanged.
     pub(super) fn apply_addresses(&mut self, topology: &Topology) {
         for region in &mut self.regions {
@@ -146,7 +146,7 @@ impl DataDir {
     /// Rejects a single-host topology for a multi-host cluster, and the reverse.
     pub(super) fn check_host_mode(
         root: &std::path::Path,
-        record: &ClusterRecord,
+        record: &ClusterManifest,
         topology: &Topology,
     ) -> Result<(), DataError> {
         let is_multi_host = record.is_multi_host();

@@ -5,12 +5,12 @@ use std::path::Path;
 use keyrum_terminal::output;
 use keyrum_types::{NodeId, Region};
 
-use super::{ClusterRecord, DataError, NodeRecord, directory_entries, has_data, left_file, region_has_data};
+use super::{ClusterManifest, DataError, ManifestNode, directory_entries, has_data, left_file, region_has_data};
 
 /// Adds the nodes that joined after the record was written, because their Raft groups may need them for a quorum.
 /// Removes the nodes that have left since then. Fails if there is data of an unlisted Region, because a Region's record
 /// cannot be rebuilt from its data.
-pub(super) fn reconcile_with_data(root: &Path, record: &mut ClusterRecord) -> Result<(), DataError> {
+pub(super) fn reconcile_with_data(root: &Path, record: &mut ClusterManifest) -> Result<(), DataError> {
     if record.resetting {
         return Ok(());
     }
@@ -55,7 +55,7 @@ pub(super) fn reconcile_with_data(root: &Path, record: &mut ClusterRecord) -> Re
                 region.removed.push(id);
                 continue;
             }
-            region.nodes.push(NodeRecord { started: true, ..NodeRecord::without_ports(id) });
+            region.nodes.push(ManifestNode { started: true, ..ManifestNode::without_ports(id) });
             output::print_stderr(&format!(
                 "keyrum: cluster.json is older than the data in {}: node {}/{id} has since been added and will be \
                  started with the other nodes",

@@ -5,7 +5,7 @@
 use keyrum_peers::NodeName;
 use keyrum_types::Entropy;
 
-use super::{DataDir, DataError, NodeRecord};
+use super::{DataDir, DataError, ManifestNode};
 use crate::ports;
 use crate::topology::{NodePlan, Topology};
 
@@ -22,7 +22,7 @@ impl DataDir {
         // The processes of the previous run may still be releasing their ports.
         let nodes = self.record.regions.iter().flat_map(|region| &region.nodes);
         let previous_listeners: Vec<_> =
-            nodes.flat_map(NodeRecord::listeners).filter(|listener| listener.port() != 0).collect();
+            nodes.flat_map(ManifestNode::listeners).filter(|listener| listener.port() != 0).collect();
         ports::wait_for_previous_ports(&previous_listeners);
 
         // Keep the allocator away from the ports that the topology specifies.

@@ -26,7 +26,7 @@ const FORMAT: u32 = 1;
 /// the ports that were chosen and the nodes and Regions that were added or removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ClusterRecord {
+pub struct ClusterManifest {
     /// The file's format version.
     format: u32,
     /// The cluster's ID, which appears in its certificates: 32 hex digits, generated when the directory was created.
@@ -38,7 +38,7 @@ pub struct ClusterRecord {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bounded_history: bool,
     /// The Regions, in the topology's order.
-    pub regions: Vec<RegionRecord>,
+    pub regions: Vec<ManifestRegion>,
     /// The Regions that an operator removed. Their names are never used again, even if a topology still has them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_regions: BTreeSet<Region>,
@@ -47,7 +47,7 @@ pub struct ClusterRecord {
 /// A Region's entry in `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RegionRecord {
+pub struct ManifestRegion {
     /// The Region's name.
     pub name: Region,
     /// The nodes that the topology specified when the Region was created.
@@ -62,7 +62,7 @@ pub struct RegionRecord {
     #[serde(default)]
     pub public_key: Option<String>,
     /// The Region's current nodes.
-    pub nodes: Vec<NodeRecord>,
+    pub nodes: Vec<ManifestNode>,
     /// The IDs of removed nodes. An ID is never reused.
     pub removed: Vec<NodeId>,
     /// Whether the Region was added after the cluster was created. A topology need not list such a Region, and the
@@ -72,10 +72,10 @@ pub struct RegionRecord {
     pub is_added_later: bool,
 }
 
-impl RegionRecord {
+impl ManifestRegion {
     /// Returns the record of a Region that has never been started. Its nodes have no ports yet.
     pub(super) fn new(name: &Region, initial_members: Vec<NodeId>, is_added_later: bool) -> Self {
-        let nodes = initial_members.iter().copied().map(NodeRecord::without_ports);
+        let nodes = initial_members.iter().copied().map(ManifestNode::without_ports);
         Self {
             name: name.clone(),
             nodes: nodes.collect(),
@@ -96,7 +96,7 @@ impl RegionRecord {
 /// A node's entry in `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct NodeRecord {
+pub struct ManifestNode {
     /// The node's ID.
     pub id: NodeId,
     /// The address at which other nodes and clients reach the node.
@@ -115,7 +115,7 @@ pub struct NodeRecord {
     pub started: bool,
 }
 
-impl NodeRecord {
+impl ManifestNode {
     /// Returns the record of a node that has never been started.
     pub(super) fn without_ports(id: NodeId) -> Self {
         Self { id, address: localhost(), bind: None, api: 0, peer: 0, admin: 0, started: false }
@@ -165,7 +165,7 @@ fn is_localhost(address: &Address) -> bool {
     *address == localhost()
 }
 
-impl ClusterRecord {
+impl ClusterManifest {
     /// Returns whether any node has a non-loopback address. The nodes may then be on several hosts, each of which has
     /// its own data directory.
     pub fn is_multi_host(&self) -> bool {
@@ -176,7 +176,7 @@ impl ClusterRecord {
     /// Returns the address for a node that is added to a Region of a single-host cluster. This is 127.0.0.1, unless the
     /// Region's nodes have their own loopback addresses. In that case it is the next unused address after theirs.
     pub(super) fn next_address(&self, region: &Region) -> Address {
-        let addresses = |region: &RegionRecord| -> Vec<Ipv4Addr> {
+        let addresses = |region: &ManifestRegion| -> Vec<Ipv4Addr> {
             let nodes = region.nodes.iter();
             let addresses = nodes.filter_map(|node| match node.address {
                 Address::Ip(IpAddr::V4(ip)) => Some(ip),
@@ -211,7 +211,7 @@ impl ClusterRecord {
 
     /// Returns whether the record shows that a node may have run.
     pub fn has_started(&self) -> bool {
-        let has_started = |region: &RegionRecord| region.bootstrapped || region.nodes.iter().any(|node| node.started);
+        let has_started = |region: &ManifestRegion| region.bootstrapped || region.nodes.iter().any(|node| node.started);
         // In a multi-host cluster, other hosts may already have received their nodes.
         self.resetting || self.is_multi_host() || self.regions.iter().any(has_started)
     }
@@ -224,7 +224,7 @@ impl ClusterRecord {
 
     /// Returns a human-readable list of the Regions and their current nodes.
     pub fn describe_current(&self) -> String {
-        let ids = |region: &RegionRecord| region.nodes.iter().map(|node| node.id).collect();
+        let ids = |region: &ManifestRegion| region.nodes.iter().map(|node| node.id).collect();
         describe(self.regions.iter().map(|r| (&r.name, ids(r))))
     }
 }
@@ -251,13 +251,13 @@ fn requested_nodes(topology: &Topology) -> impl Iterator<Item = (&Region, Vec<No
 }
 
 /// Returns the record of a new cluster, with a random ID and the topology's Regions and nodes.
-pub(super) fn new_record(topology: &Topology, entropy: &dyn Entropy) -> ClusterRecord {
+pub(super) fn new_record(topology: &Topology, entropy: &dyn Entropy) -> ClusterManifest {
     let mut random = [0; 16];
     entropy.fill(&mut random);
     let is_added_later = false;
     let regions = requested_nodes(topology)
-        .map(|(name, initial_members)| RegionRecord::new(name, initial_members, is_added_later));
-    ClusterRecord {
+        .map(|(name, initial_members)| ManifestRegion::new(name, initial_members, is_added_later));
+    ClusterManifest {
         format: FORMAT,
         cluster_id: hex(&random),
         resetting: false,
@@ -282,10 +282,10 @@ pub enum UnlistedRegions {
 /// not.
 pub(super) fn check_topology_and_find_new_regions(
     root: &Path,
-    record: &ClusterRecord,
+    record: &ClusterManifest,
     topology: &Topology,
     unlisted: UnlistedRegions,
-) -> Result<Vec<RegionRecord>, DataError> {
+) -> Result<Vec<ManifestRegion>, DataError> {
     let sorted = |mut ids: Vec<NodeId>| {
         ids.sort_unstable();
         ids
@@ -295,7 +295,7 @@ pub(super) fn check_topology_and_find_new_regions(
     requested.retain(|(name, _)| !record.removed_regions.contains(*name));
     let names: BTreeSet<_> = requested.iter().map(|(name, _)| *name).collect();
     // The topology must list every required Region, each with its initial members.
-    let may_be_omitted = |region: &RegionRecord| region.is_added_later && unlisted == UnlistedRegions::Run;
+    let may_be_omitted = |region: &ManifestRegion| region.is_added_later && unlisted == UnlistedRegions::Run;
     let mut unlisted_regions = record.regions.iter().filter(|r| !names.contains(&r.name));
     let omits_required_region = !unlisted_regions.all(may_be_omitted);
     let has_different_nodes = requested.iter().any(|(name, ids)| {
@@ -325,7 +325,7 @@ pub(super) fn check_topology_and_find_new_regions(
     }
     let new = requested.into_iter().filter(|(name, _)| !existing.contains_key(name));
     let is_added_later = true;
-    Ok(new.map(|(name, ids)| RegionRecord::new(name, ids, is_added_later)).collect())
+    Ok(new.map(|(name, ids)| ManifestRegion::new(name, ids, is_added_later)).collect())
 }
 
 /// The name of the record's file.
@@ -334,7 +334,7 @@ pub(super) const RECORD_FILE: &str = "cluster.json";
 pub(super) const SPARE_RECORD_FILE: &str = "cluster.spare.json";
 
 /// Writes the record and its spare copy, durably.
-pub(super) fn write_record(root: &Path, record: &ClusterRecord) -> Result<(), DataError> {
+pub(super) fn write_record(root: &Path, record: &ClusterManifest) -> Result<(), DataError> {
     // Whenever a subdirectory with keys is created, the record is written too. Hide any such subdirectory from Git.
     super::hide_from_git(root);
     let text = record.render();
@@ -345,7 +345,7 @@ pub(super) fn write_record(root: &Path, record: &ClusterRecord) -> Result<(), Da
 
 /// Returns the spare copy if `cluster.json` is missing or is not valid JSON. Returns `None` if no node has data, because
 /// then nothing depends on the file. A file from another version of Keyrum is valid JSON, and so does not count as lost.
-fn spare_of_lost_record(root: &Path) -> Option<ClusterRecord> {
+fn spare_of_lost_record(root: &Path) -> Option<ClusterManifest> {
     let is_lost = match std::fs::read(root.join(RECORD_FILE)) {
         Ok(text) => serde_json::from_slice::<serde_json::Value>(&text).is_err(),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -370,7 +370,7 @@ pub(super) fn restore_record_from_spare(root: &Path) -> Result<(), DataError> {
 
 /// Reads the record, or its spare copy if the record is lost. Writes nothing, because the directory may be in use or
 /// may be being deleted.
-pub(super) fn read_record(root: &Path) -> Result<Option<ClusterRecord>, DataError> {
+pub(super) fn read_record(root: &Path) -> Result<Option<ClusterManifest>, DataError> {
     match read_file(root.join(RECORD_FILE)) {
         Ok(Some(record)) => Ok(Some(record)),
         lost => spare_of_lost_record(root).map_or(lost, |spare| Ok(Some(spare))),
@@ -378,13 +378,13 @@ pub(super) fn read_record(root: &Path) -> Result<Option<ClusterRecord>, DataErro
 }
 
 /// Reads a cluster record from a file. Returns `None` if the file does not exist.
-fn read_file(file: PathBuf) -> Result<Option<ClusterRecord>, DataError> {
+fn read_file(file: PathBuf) -> Result<Option<ClusterManifest>, DataError> {
     let text = match std::fs::read(&file) {
         Ok(text) => text,
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(cause) => return Err(io_at(&file)(cause)),
     };
-    match serde_json::from_slice::<ClusterRecord>(&text) {
+    match serde_json::from_slice::<ClusterManifest>(&text) {
         Ok(record) if record.format == FORMAT => Ok(Some(record)),
         Ok(record) => {
             Err(DataError::Unreadable { file, what: format!("its format version {} is not supported", record.format) })

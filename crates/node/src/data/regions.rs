@@ -22,7 +22,7 @@ use keyrum_peers::NodeName;
 use keyrum_types::{Entropy, NodeId, Region};
 
 use super::{
-    ClusterRecord, DataDir, DataError, NodeRecord, REGION_KEY, RegionRecord, UnlistedRegions,
+    ClusterManifest, DataDir, DataError, ManifestNode, ManifestRegion, REGION_KEY, UnlistedRegions,
     check_topology_and_find_new_regions, directory_entries, gitignore, io_at, region_has_data,
 };
 use crate::files;
@@ -32,7 +32,7 @@ use crate::topology::Topology;
 /// cluster.
 pub(super) fn add_new_regions(
     root: &Path,
-    record: &mut ClusterRecord,
+    record: &mut ClusterManifest,
     topology: &Topology,
     unlisted: UnlistedRegions,
 ) -> Result<Vec<Region>, DataError> {
@@ -41,7 +41,7 @@ pub(super) fn add_new_regions(
         // Drop an added Region that the topology omits, if none of its nodes has ever run. It is left from a failed
         // start.
         let is_listed = |name: &Region| topology.regions.iter().any(|r| r.name.get_ref() == name);
-        let has_started = |region: &RegionRecord| region.bootstrapped || region_has_data(root, &region.name);
+        let has_started = |region: &ManifestRegion| region.bootstrapped || region_has_data(root, &region.name);
         updated.regions.retain(|region| !region.is_added_later || is_listed(&region.name) || has_started(region));
     }
     let new = check_topology_and_find_new_regions(root, &updated, topology, unlisted)?;
@@ -79,8 +79,8 @@ impl DataDir {
         check_no_data(&self.root, name)?;
         // A Region that is added later is hidden from the other Regions until its bootstrap.
         let is_added_later = true;
-        let mut region = RegionRecord::new(name, initial_members, is_added_later);
-        for port in region.nodes.iter_mut().flat_map(NodeRecord::ports_mut) {
+        let mut region = ManifestRegion::new(name, initial_members, is_added_later);
+        for port in region.nodes.iter_mut().flat_map(ManifestNode::ports_mut) {
             *port = self.ports.allocate(Ipv4Addr::LOCALHOST.into(), entropy)?;
         }
         self.create_domain_keys(std::slice::from_ref(name), entropy)?;

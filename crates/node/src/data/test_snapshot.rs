@@ -13,7 +13,7 @@ use keyrum_crypto::KeyFileListing;
 use keyrum_types::{Entropy, Region, durability};
 use zeroize::Zeroizing;
 
-use super::{DataDir, DataError, RegionRecord, directory_entries, disposable, io_at};
+use super::{DataDir, DataError, ManifestRegion, directory_entries, disposable, io_at};
 use crate::files;
 
 /// The Regions whose key files are locked, each with the ID of its lock if its domain key file shows one.
@@ -21,7 +21,7 @@ type Locks = BTreeMap<Region, Option<String>>;
 
 /// The data of all Regions and of the mock key stores.
 pub struct DataSnapshot {
-    regions: Vec<RegionRecord>,
+    regions: Vec<ManifestRegion>,
     locks: Locks,
     /// The contents of each file, by its absolute path. Some are secret.
     files: Vec<(PathBuf, Zeroizing<Vec<u8>>)>,
@@ -60,7 +60,7 @@ impl DataDir {
 
     /// Returns whether each Region of a snapshot still has the same nodes, which [`restore`](Self::restore) requires.
     pub fn has_nodes_of(&self, snapshot: &DataSnapshot) -> bool {
-        let ids = |region: &RegionRecord| region.nodes.iter().map(|node| node.id).collect::<Vec<_>>();
+        let ids = |region: &ManifestRegion| region.nodes.iter().map(|node| node.id).collect::<Vec<_>>();
         let mut saved = snapshot.regions.iter();
         saved.all(|saved| self.region(&saved.name).is_some_and(|current| ids(current) == ids(saved)))
     }
@@ -73,7 +73,7 @@ impl DataDir {
         }
 
         // A Region that the snapshot lacks gets a new, unlocked key.
-        let is_saved = |region: &RegionRecord| snapshot.regions.iter().any(|saved| saved.name == region.name);
+        let is_saved = |region: &ManifestRegion| snapshot.regions.iter().any(|saved| saved.name == region.name);
         let generates_key = !self.record.regions.iter().all(is_saved);
         match locks.into_keys().find(|region| generates_key || !snapshot.locks.contains_key(region)) {
             Some(locked) => Err(DataError::KeysLocked { locked, operation: "restoring this snapshot".to_owned() }),

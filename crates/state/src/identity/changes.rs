@@ -10,7 +10,7 @@ use keyrum_types::{Region, UnixMillis};
 
 use super::validation;
 use crate::command::IdentityChange;
-use crate::records::identity::{Account, Identity, IdentityName, IdentityRecord, Role, SessionKey, User};
+use crate::records::identity::{Account, Identity, IdentityName, IdentityRow, Role, SessionKey, User};
 use crate::{Event, Feature, Group, IamSettings, InstanceProfile, ManagedPolicy, Outcome, Refusal, State};
 
 /// The maximum number of declared accounts. Each costs every Region one row and one message.
@@ -155,7 +155,7 @@ impl Steps {
     fn finish_with_put(mut self, identity: Identity, existing: Option<&Identity>) -> Vec<Event> {
         if existing != Some(&identity) {
             let revision = next_revision(&self.state);
-            let record = IdentityRecord { revision, identity };
+            let record = IdentityRow { revision, identity };
             self.events.push(Event::IdentityPut { record });
         }
         self.events

@@ -25,9 +25,7 @@ use super::merge;
 use crate::legacy::identity_merge;
 use crate::messaging::outbox::send;
 use crate::records::group::Group;
-use crate::records::identity::{
-    Identity, IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate, User,
-};
+use crate::records::identity::{Identity, IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate, User};
 use crate::records::row::{Row, RowName};
 use crate::{Event, Feature, Message, State};
 
@@ -106,7 +104,7 @@ pub(super) fn apply_update(state: &mut State, home: &Region, update: &IdentityUp
     match &update.identity {
         _ if replicates_tombstones(state) => store(state, update),
         Some(identity) => {
-            state.put(Row::Identity(Arc::new(IdentityRecord { revision: update.revision, identity: identity.clone() })))
+            state.put(Row::Identity(Arc::new(IdentityRow { revision: update.revision, identity: identity.clone() })))
         }
         None => state.remove(RowName::Identity(&update.name)),
     }
@@ -228,7 +226,7 @@ fn replace(state: &mut State, update: &IdentityUpdate) {
     let (name, revision) = (update.name.lowercased(), update.revision);
     state.remove(RowName::DeletedIdentity(&name));
     if let Some(identity) = update.identity.clone() {
-        return state.put(Row::Identity(Arc::new(IdentityRecord { revision, identity })));
+        return state.put(Row::Identity(Arc::new(IdentityRow { revision, identity })));
     }
     state.remove(RowName::Identity(&name));
     if !state.has(Feature::PermanentTombstones)

@@ -20,7 +20,7 @@ use super::{family_changed, has_replicas, primary_with_family, state_after};
 use crate::event::FamilyChange;
 use crate::multi_region::shared_imports::{imports_of, shared_import_details};
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{AwaitedImport, Family, FamilyRecord, Message, SharedImports, Stamp};
+use crate::records::family::{AwaitedImport, Family, FamilyDefinition, Message, SharedImports, Stamp};
 use crate::{Event, ImportDetails, Imports, Key, KeyRef, MaterialVersion, Refusal, State};
 
 /// Returns the imported version that RotateKeyOnDemand makes current, or fails if any member lacks it. For a key with
@@ -189,7 +189,7 @@ pub(super) fn receive_report(
 /// come from the record, but the member keeps its own bytes and expiry dates.
 pub(super) fn imports_after_record(
     state: &State,
-    record: &FamilyRecord,
+    record: &FamilyDefinition,
     shared: &SharedImports,
 ) -> (Imports, Option<AwaitedImport>) {
     let current = imports_of(state, record.key);

@@ -26,7 +26,7 @@ use crate::operations::key_state;
 use crate::operations::replica_key::require_enabled;
 use crate::operations::rotation_steps::rotation_of;
 use crate::records::family::{
-    Family, FamilyRecord, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
+    Family, FamilyDefinition, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
 };
 use crate::records::rotation::Rotation;
 use crate::{Caller, Event, Feature, Key, KeyRef, MaterialVersion, Refusal, State, StoredPolicy, identity, permit_key};
@@ -112,7 +112,7 @@ fn with_move_decision(
     state: &State,
     mut events: Vec<Event>,
     from: &Region,
-    record: &FamilyRecord,
+    record: &FamilyDefinition,
     caller: &Caller,
     at: UnixMillis,
 ) -> Vec<Event> {
@@ -212,7 +212,7 @@ impl State {
 
 /// Decides whether this replica accepts a `MoveRequest`, and returns the event that sends the response. `state` must
 /// already include the request's record.
-fn decide_move_request(state: &State, from: &Region, record: &FamilyRecord, caller: &Caller) -> Event {
+fn decide_move_request(state: &State, from: &Region, record: &FamilyDefinition, caller: &Caller) -> Event {
     let key_ref = record.key;
     let response = |refusal| {
         let message = Message::MoveResponse { key: key_ref, at: record.stamp, refusal };
@@ -277,7 +277,7 @@ fn receive_move_response(state: &State, key: &Key, mut family: Family, to: &Regi
 /// Returns the events that a family record causes. If the record creates the replica, `created` is its creation date.
 fn receive_record(
     state: &State,
-    record: &FamilyRecord,
+    record: &FamilyDefinition,
     new_materials: &[MaterialVersion],
     shared_imports: &SharedImports,
     created: UnixMillis,
@@ -319,7 +319,7 @@ fn receive_record(
 }
 
 /// Returns whether a record is newer than this Region's copy of the family.
-fn is_newer(state: &State, record: &FamilyRecord, family: &Family) -> bool {
+fn is_newer(state: &State, record: &FamilyDefinition, family: &Family) -> bool {
     record.stamp > family.stamp || record.stamp.epoch != family.stamp.epoch && state.switches.skips(Mechanism::Epochs)
 }
 
@@ -327,7 +327,7 @@ fn is_newer(state: &State, record: &FamilyRecord, family: &Family) -> bool {
 /// The replica is then reported as deleted, so that the primary removes it from the roster.
 fn has_unrelated_key(
     state: &State,
-    record: &FamilyRecord,
+    record: &FamilyDefinition,
     entry: &RosterEntry,
     own_family: Option<&Arc<Family>>,
 ) -> bool {
@@ -339,7 +339,7 @@ fn has_unrelated_key(
 ///
 /// After a log loss, a primary may have no family row although it has replicas, one of which may even have become the
 /// primary. In that case, this returns a new family for the key.
-fn local_family(state: &State, record: &FamilyRecord) -> Option<Arc<Family>> {
+fn local_family(state: &State, record: &FamilyDefinition) -> Option<Arc<Family>> {
     if let Some(family) = state.family(record.key) {
         return Some(Arc::clone(family));
     }
@@ -356,7 +356,7 @@ fn local_family(state: &State, record: &FamilyRecord) -> Option<Arc<Family>> {
 /// but a primary that this Region lost is recreated as the primary.
 pub(super) fn create_member(
     state: &State,
-    record: &FamilyRecord,
+    record: &FamilyDefinition,
     entry: &RosterEntry,
     new_materials: &[MaterialVersion],
     created: UnixMillis,
@@ -402,7 +402,7 @@ pub(super) fn create_member(
 
 /// Returns the rotation that a record describes, with the pending version taken from `held`. For imported material, the
 /// pending version has no bytes.
-fn rotation_from_record(record: &FamilyRecord, held: &[MaterialVersion]) -> Rotation {
+fn rotation_from_record(record: &FamilyDefinition, held: &[MaterialVersion]) -> Rotation {
     match (record.origin, record.rotation.pending) {
         (Origin::External, Some((id, ..))) => {
             let id_only = MaterialVersion::without_bytes(id);
@@ -415,7 +415,7 @@ fn rotation_from_record(record: &FamilyRecord, held: &[MaterialVersion]) -> Rota
 /// Returns the versions in `held` that the record lists, in the record's order. A version of imported material that is
 /// not in `held` is included without its bytes.
 fn materials_in_record_order<'m>(
-    record: &FamilyRecord,
+    record: &FamilyDefinition,
     held: impl Iterator<Item = &'m MaterialVersion>,
 ) -> Vec<MaterialVersion> {
     let by_id: BTreeMap<_, _> = held.map(|material| (material.id, material)).collect();
@@ -444,7 +444,7 @@ pub(super) fn apply_record(
     state: &State,
     key: &Key,
     family: &Family,
-    record: &FamilyRecord,
+    record: &FamilyDefinition,
     entry: &RosterEntry,
     new_materials: &[MaterialVersion],
     shared_imports: &SharedImports,
@@ -514,7 +514,7 @@ fn repairs_log_loss(state: &State) -> bool {
 }
 
 /// Returns a member's family with the stamp, primary and roster of a newer record.
-fn family_after_record(family: &Family, record: &FamilyRecord, can_recover: bool) -> Family {
+fn family_after_record(family: &Family, record: &FamilyDefinition, can_recover: bool) -> Family {
     // A record with version 0 starts or continues a recovery. Any other record ends it, and a later epoch also ends a
     // move that this member took part in.
     let transition = match record.stamp.version {
@@ -537,7 +537,7 @@ fn rebuild_materials(
     state: &State,
     key: &mut Key,
     current_rotation: &Rotation,
-    record: &FamilyRecord,
+    record: &FamilyDefinition,
     new_materials: &[MaterialVersion],
 ) -> Rotation {
     let imported = state.imports(record.key).and_then(|row| row.pending.as_ref());
@@ -552,7 +552,7 @@ fn update_key_state(
     state: &State,
     key: &mut Key,
     family: &mut Family,
-    record: &FamilyRecord,
+    record: &FamilyDefinition,
     entry: &RosterEntry,
     has_all_bytes: bool,
 ) {

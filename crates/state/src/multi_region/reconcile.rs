@@ -19,7 +19,7 @@ use crate::event::FamilyChange;
 use crate::multi_region::shared_imports::shared_import_details;
 use crate::operations::rotation_steps::rotation_of;
 use crate::records::family::{
-    Family, FamilyRecord, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
+    Family, FamilyDefinition, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
 };
 use crate::records::recovery::FamilyStep;
 use crate::records::rotation::AutomaticRotation;
@@ -69,7 +69,7 @@ fn yield_to(state: &State, key: &Key, mut family: Family, to: &Region, epoch: u6
 /// has lost the key, the contribution recreates it.
 pub(super) fn receive_contribution(
     state: &State,
-    contribution: &FamilyRecord,
+    contribution: &FamilyDefinition,
     materials: &[MaterialVersion],
     at: UnixMillis,
 ) -> Vec<Event> {
@@ -87,10 +87,10 @@ pub(super) fn receive_contribution(
         return Vec::new();
     }
 
-    let own_record = FamilyRecord {
+    let own_record = FamilyDefinition {
         stamp: contribution.stamp,
         primary: contribution.primary.clone(),
-        ..FamilyRecord::clone(&family.record(key, &rotation_of(state, contribution.key)))
+        ..FamilyDefinition::clone(&family.record(key, &rotation_of(state, contribution.key)))
     };
     let merged = own_record.merged_with(contribution).unwrap_or(own_record);
     // The entry has no confirmations, so a replica in the Creating state stays in it until it becomes the primary.
@@ -100,7 +100,7 @@ pub(super) fn receive_contribution(
 
 /// Returns the details of imported material that this member shares along with `record`. A version is *awaited* while
 /// it still has to be imported into the other members. That ends once a rotation is pending or has made it permanent.
-fn shared_imports_for(state: &State, record: &FamilyRecord) -> SharedImports {
+fn shared_imports_for(state: &State, record: &FamilyDefinition) -> SharedImports {
     let mut imports = shared_import_details(state, record.key);
     let is_rotating = record.rotation.pending.is_some();
     imports.awaited.take_if(|awaited| is_rotating || record.materials.contains(&awaited.material));
@@ -126,7 +126,7 @@ fn become_primary(
         initial_settings: None,
     };
 
-    let mut record = FamilyRecord::clone(&family.record(key, &rotation));
+    let mut record = FamilyDefinition::clone(&family.record(key, &rotation));
     let mut roster = roster.clone();
     roster.insert(own_region.clone(), entry.clone());
     record.stamp = family.stamp.next();

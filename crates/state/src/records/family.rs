@@ -1,6 +1,6 @@
 //! The data of multi-Region keys: each Region's copy of a family, and the messages that Regions send each other.
 //!
-//! A [`Family`] has at most one member per Region. The shared properties are always sent as a whole [`FamilyRecord`],
+//! A [`Family`] has at most one member per Region. The shared properties are always sent as a whole [`FamilyDefinition`],
 //! which only the primary's Region writes. The record's [`Stamp`] increases with every change, and a Region accepts a
 //! record only if its stamp is greater than that of the Region's copy. A record that is late, duplicated or superseded
 //! by a newer primary therefore changes nothing. The `multi_region` module decides the effect of each message.
@@ -151,7 +151,7 @@ pub enum Transition {
 
 /// The shared properties of a family, in the form in which they are sent between Regions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FamilyRecord {
+pub struct FamilyDefinition {
     /// The key's account and ID, which are the same in every Region.
     pub key: KeyRef,
     /// The key spec.
@@ -172,7 +172,7 @@ pub struct FamilyRecord {
     pub rotation: SharedRotation,
 }
 
-/// A key's [`Rotation`] without the pending material's bytes, for a [`FamilyRecord`].
+/// A key's [`Rotation`] without the pending material's bytes, for a [`FamilyDefinition`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedRotation {
     /// The automatic rotation settings, while it is enabled.
@@ -252,7 +252,7 @@ pub enum Message {
     /// From the primary to a replica: the current family record.
     Record {
         /// The family record.
-        record: Arc<FamilyRecord>,
+        record: Arc<FamilyDefinition>,
         /// The material versions that the receiver has not confirmed, sealed for the Region whose log holds the
         /// message.
         materials: Vec<MaterialVersion>,
@@ -275,7 +275,7 @@ pub enum Message {
     /// it decides.
     MoveRequest {
         /// The family record.
-        record: Arc<FamilyRecord>,
+        record: Arc<FamilyDefinition>,
         /// The material versions that the receiver has not confirmed, as in [`Message::Record`].
         materials: Vec<MaterialVersion>,
         /// The caller of UpdatePrimaryRegion.
@@ -292,7 +292,7 @@ pub enum Message {
     /// A `Record` or a `MoveRequest` with the details of imported material. The material itself never crosses Regions.
     ImportedRecord {
         /// The family record.
-        record: Arc<FamilyRecord>,
+        record: Arc<FamilyDefinition>,
         /// The shared details of the imported material.
         imports: Arc<SharedImports>,
         /// The caller of UpdatePrimaryRegion if this is a `MoveRequest`, or `None` for a `Record`.
@@ -327,7 +327,7 @@ pub enum Message {
     /// date. Sent instead of those messages from [`Feature::ReplicaCreationDate`] on.
     FirstRecord {
         /// The family record.
-        record: Arc<FamilyRecord>,
+        record: Arc<FamilyDefinition>,
         /// The material versions that the receiver has not confirmed, as in [`Message::Record`].
         materials: Vec<MaterialVersion>,
         /// The shared details of the imported material.
@@ -338,7 +338,7 @@ pub enum Message {
     /// To the future primary of a family that is being reconciled: everything that a member has.
     Contribution {
         /// The family as the member knows it.
-        record: Arc<FamilyRecord>,
+        record: Arc<FamilyDefinition>,
         /// Every version that the member holds, unless the material is imported.
         materials: Vec<MaterialVersion>,
     },
@@ -454,7 +454,7 @@ impl Family {
         key: &Key,
         rotation: &Rotation,
         region: &Region,
-    ) -> (Arc<FamilyRecord>, Vec<MaterialVersion>) {
+    ) -> (Arc<FamilyDefinition>, Vec<MaterialVersion>) {
         let record = self.record(key, rotation);
         (record, self.materials_for(key, rotation, region))
     }
@@ -472,8 +472,8 @@ impl Family {
     }
 
     /// Builds the family record from this Region's copy of the family.
-    pub(crate) fn record(&self, key: &Key, rotation: &Rotation) -> Arc<FamilyRecord> {
-        Arc::new(FamilyRecord {
+    pub(crate) fn record(&self, key: &Key, rotation: &Rotation) -> Arc<FamilyDefinition> {
+        Arc::new(FamilyDefinition {
             key: key.reference(),
             spec: key.spec,
             usage: key.usage,

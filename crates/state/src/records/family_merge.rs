@@ -5,10 +5,10 @@
 
 use keyrum_types::{MaterialId, RotationKind};
 
-use crate::records::family::FamilyRecord;
+use crate::records::family::FamilyDefinition;
 use crate::records::rotation::CompletedRotation;
 
-impl FamilyRecord {
+impl FamilyDefinition {
     /// Returns this record, extended by every material version that only `other` lists. Returns `None` if there is no
     /// such version.
     ///

@@ -469,7 +469,7 @@ impl Role {
 ///
 /// Stored: the order and types of the fields are the format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IdentityRecord {
+pub struct IdentityRow {
     /// The revision of the identity's last change. The home Region numbers the changes to all identities in one
     /// sequence.
     pub revision: u64,
@@ -491,7 +491,7 @@ pub struct IdentityUpdate {
 }
 
 impl IdentityUpdate {
-    pub(crate) fn of(record: &IdentityRecord) -> Self {
+    pub(crate) fn of(record: &IdentityRow) -> Self {
         Self { name: record.identity.name(), revision: record.revision, identity: Some(record.identity.clone()) }
     }
 
@@ -513,4 +513,4 @@ pub struct IdentityReplicationState {
 }
 
 /// An identity record that copies of the state can share.
-pub(crate) type SharedIdentity = Arc<IdentityRecord>;
+pub(crate) type SharedIdentity = Arc<IdentityRow>;

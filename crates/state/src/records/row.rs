@@ -14,7 +14,7 @@ use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{AwaitedImport, Family, Message, Stamp};
 use crate::records::grant::Grant;
-use crate::records::identity::{IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate};
+use crate::records::identity::{IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate};
 use crate::records::import::Imports;
 use crate::records::key::{Alias, Key, KeyRef};
 use crate::records::key_store::{BackingKeyLink, KeyStore, KeyStoreRef};
@@ -86,7 +86,7 @@ pub(crate) enum Row {
         awaited: Arc<AwaitedImport>,
     },
     Grant(Arc<Grant>),
-    Identity(Arc<IdentityRecord>),
+    Identity(Arc<IdentityRow>),
     /// Absent before the first identity.
     IdentityReplication(IdentityReplicationState),
     /// The tombstone of an identity, by its lowercase name. Below feature level 11, only the home Region has these.

@@ -13,7 +13,7 @@ use crate::Feature;
 use crate::records::catch_up::IdentityBacklog;
 use crate::records::family::Subject;
 use crate::records::identity::{
-    AccessKey, Account, Identity, IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate, Role,
+    AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate, Role,
     SessionKey, SharedIdentity, User,
 };
 use crate::records::organization::Organization;
@@ -229,7 +229,7 @@ impl State {
     /// tool asks what would be allowed if the identity existed.
     pub fn suppose_identity(&mut self, identity: Identity) {
         let revision = self.identity(&identity.name()).map_or(1, |record| record.revision);
-        self.put(Row::Identity(Arc::new(IdentityRecord { revision, identity })));
+        self.put(Row::Identity(Arc::new(IdentityRow { revision, identity })));
     }
 
     /// Returns all identities, ordered by name.

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use keyrum_state::{AwaitedImport, FamilyRecord, MaterialVersion, Message, Stamp, Transition};
+use keyrum_state::{AwaitedImport, FamilyDefinition, MaterialVersion, Message, Stamp, Transition};
 
 use crate::world::{Delivery, REGIONS, World, key_ref, region};
 
@@ -25,7 +25,7 @@ impl Ranks {
     }
 }
 
-fn stamps_of_record(record: &FamilyRecord, stamps: &mut BTreeSet<Stamp>) {
+fn stamps_of_record(record: &FamilyDefinition, stamps: &mut BTreeSet<Stamp>) {
     stamps.insert(record.stamp);
     stamps.extend(record.roster.values().map(|entry| entry.incarnation));
 }
@@ -118,7 +118,7 @@ fn write_roster<'a>(
     }
 }
 
-fn write_record(text: &mut String, ranks: &Ranks, record: &FamilyRecord) {
+fn write_record(text: &mut String, ranks: &Ranks, record: &FamilyDefinition) {
     write!(text, "{}p{}", ranks.rank(record.stamp), record.primary).unwrap();
     write_roster(text, ranks, record.roster.iter());
     for id in &record.materials {

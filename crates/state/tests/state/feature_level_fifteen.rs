@@ -1,7 +1,7 @@
 //! Tests the rules of feature level 15, and that they do not apply below it.
 
 use keyrum_state::codec::{decode_events, encode_events};
-use keyrum_state::{Caller, Event, Identity, IdentityName, IdentityRecord};
+use keyrum_state::{Caller, Event, Identity, IdentityName, IdentityRow};
 
 use crate::identity_recovery::cluster;
 use crate::revocations::{empty_group, write};
@@ -48,7 +48,7 @@ fn a_member_always_has_its_group() {
 fn groups_keep_their_encoding() {
     let group = Identity::Group(empty_group("team", GROUP_ID));
     for (identity, variant) in [(member(), 8), (group, 9)] {
-        let record = IdentityRecord { revision: 1, identity };
+        let record = IdentityRow { revision: 1, identity };
         let events = [Event::IdentityPut { record }];
         let bytes = encode_events(&events);
         // The format version, the number of events, the event's variant and the revision come first.

@@ -2,7 +2,7 @@
 //! that may change them, and random deliveries to two other Regions.
 
 use keyrum_state::codec::{decode_proposal, encode_proposal};
-use keyrum_state::{Command, Feature, IdentityRecord, Message, Proposal, RequestId, State, apply, command};
+use keyrum_state::{Command, Feature, IdentityRow, Message, Proposal, RequestId, State, apply, command};
 use keyrum_types::{Region, UnixMillis};
 use proptest::prelude::*;
 
@@ -36,9 +36,9 @@ impl TestRegion {
         apply(&mut self.state, &proposal).outcome.is_ok()
     }
 
-    pub(crate) fn records(&self) -> Vec<IdentityRecord> {
+    pub(crate) fn records(&self) -> Vec<IdentityRow> {
         let records = self.state.identities();
-        records.map(|record| IdentityRecord::clone(record)).collect()
+        records.map(|record| IdentityRow::clone(record)).collect()
     }
 }
 

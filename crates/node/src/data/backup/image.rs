@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 use super::copy::{CancelFlag, ORIGINAL_RECORD, not_copied, staging_path};
 use super::secret_files::ORIGINAL_AUTHORITY;
 use crate::data::file_list::FileList;
-use crate::data::record::{ClusterRecord, RegionRecord};
+use crate::data::record::{ClusterManifest, ManifestRegion};
 use crate::data::{DataDir, DataError};
 use crate::files;
 
@@ -38,7 +38,7 @@ pub type LogEnd = (Option<(u64, NodeId)>, Option<LogIndex>);
 /// A backup of a cluster, in memory.
 pub struct ClusterImage {
     /// The Regions and nodes of the original cluster.
-    pub record: ClusterRecord,
+    pub record: ClusterManifest,
     /// The key files, the CA, the topology and the mock key stores.
     pub files: FileList,
     /// The state of each Region.
@@ -48,7 +48,7 @@ pub struct ClusterImage {
 /// The first frame of a backup file.
 #[derive(Serialize, Deserialize)]
 struct Manifest {
-    record: ClusterRecord,
+    record: ClusterManifest,
     /// Each state with the number of its chunks, in the order of the frames.
     states: Vec<(Region, StateSummary, usize)>,
 }
@@ -178,7 +178,7 @@ impl ClusterImage {
 /// Writes an archive to a new file, durably.
 pub(crate) fn write_archive(
     path: &Path,
-    record: &ClusterRecord,
+    record: &ClusterManifest,
     files: &FileList,
     states: Vec<(&Region, &StateImage)>,
     key: Option<ArchiveKey>,
@@ -215,7 +215,7 @@ impl DataDir {
             ClusterImage { record: self.record.clone(), files: self.shared_files()?, states: BTreeMap::new() };
         // A copy that has never run is a backup of its original, so the image gets the original's cluster ID and CA.
         let original = fs::read(self.root.join(ORIGINAL_RECORD)).ok().filter(|_| self.started_here().is_empty());
-        match original.and_then(|text| serde_json::from_slice::<ClusterRecord>(&text).ok()) {
+        match original.and_then(|text| serde_json::from_slice::<ClusterManifest>(&text).ok()) {
             Some(original) => {
                 image.record.cluster_id = original.cluster_id;
                 let paths = self.relative_files(ORIGINAL_AUTHORITY).into_iter().chain([GAPS_FILE.into()]);
@@ -305,7 +305,7 @@ impl DataDir {
 
 /// Reads the file with the initial state of a restored node. Also returns the Region's record, which lists its initial
 /// members.
-pub(crate) fn read_restored_state(path: &Path, region: &Region) -> Result<(RegionRecord, StateImage), DataError> {
+pub(crate) fn read_restored_state(path: &Path, region: &Region) -> Result<(ManifestRegion, StateImage), DataError> {
     // This file is never encrypted, so the passphrase is empty.
     let mut image = BackupFile::read(path)?.open("")?;
     let region_record = image.record.regions.into_iter().find(|known| known.name == *region);

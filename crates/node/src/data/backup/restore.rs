@@ -17,7 +17,7 @@ use super::copy::{CancelFlag, ORIGINAL_RECORD, not_copied, staging_path};
 use super::image::{ClusterImage, GAPS_FILE, backup_error, write_archive};
 use super::secret_files::ORIGINAL_AUTHORITY;
 use crate::data::file_list::FileList;
-use crate::data::record::{ClusterRecord, new_record};
+use crate::data::record::{ClusterManifest, new_record};
 use crate::data::{DataDir, DataError, TOPOLOGY, absolute, io_at};
 use crate::files;
 use crate::topology::Topology;
@@ -56,7 +56,7 @@ impl ClusterImage {
     }
 
     /// Returns the record of the restored cluster, which has a new cluster ID and the original's public Region keys.
-    fn new_record(&self, layout: RestoreLayout<'_>, entropy: &dyn Entropy) -> Result<ClusterRecord, String> {
+    fn new_record(&self, layout: RestoreLayout<'_>, entropy: &dyn Entropy) -> Result<ClusterManifest, String> {
         let mut record = self.record.clone();
         if let RestoreLayout::Topology(topology, _) = layout {
             record = new_record(topology, entropy);
@@ -64,7 +64,7 @@ impl ClusterImage {
             for region in &self.record.removed_regions {
                 record.remove_region(region);
             }
-            let names = |record: &ClusterRecord| -> Vec<Region> {
+            let names = |record: &ClusterManifest| -> Vec<Region> {
                 record.regions.iter().map(|region| region.name.clone()).collect()
             };
             let saved = names(&self.record);

@@ -15,7 +15,7 @@ use keyrum_types::{Fingerprint, Region, SealedMaterial};
 
 use super::image::{ClusterImage, backup_error};
 use crate::data::file_list::FileList;
-use crate::data::record::ClusterRecord;
+use crate::data::record::ClusterManifest;
 use crate::data::{DataError, REGION_KEY};
 
 /// The keys and other Regions that one Region's state needs from the rest of a backup.
@@ -66,7 +66,7 @@ impl Requirements {
     }
 
     /// Fails if the state refers to a Region that `record` does not know.
-    pub fn check_regions(&self, record: &ClusterRecord) -> Result<(), String> {
+    pub fn check_regions(&self, record: &ClusterManifest) -> Result<(), String> {
         let is_known = |peer: &&Region| {
             record.removed_regions.contains(*peer) || record.regions.iter().any(|known| known.name == **peer)
         };
@@ -79,7 +79,7 @@ impl Requirements {
     }
 
     /// Fails unless `files` has key files that unseal the state.
-    pub fn check_keys(&self, record: &ClusterRecord, files: &FileList) -> Result<KeyProof, String> {
+    pub fn check_keys(&self, record: &ClusterManifest, files: &FileList) -> Result<KeyProof, String> {
         let region = &self.region;
         let file = |name: &str| {
             let bytes = files.get(&Path::new(region.as_str()).join(name));

@@ -10,7 +10,7 @@ use keyrum_peers::NodeName;
 use keyrum_types::{Entropy, NodeId, Region};
 
 use super::gossip::NodePlacement;
-use crate::data::record::{NodeRecord, RegionRecord};
+use crate::data::record::{ManifestNode, ManifestRegion};
 use crate::data::regions::check_no_data;
 use crate::data::{DataDir, DataError};
 
@@ -32,7 +32,7 @@ impl DataDir {
             // A Region that is added later is hidden from the other Regions until its bootstrap.
             let is_added_later = true;
             let mut region = match data_dir.region(name) {
-                None => RegionRecord::new(name, ids, is_added_later),
+                None => ManifestRegion::new(name, ids, is_added_later),
                 // A repeated call: the Region is still hidden, and has the same number of nodes.
                 Some(known) if !known.is_visible_to_others() && known.initial_members == ids => known.clone(),
                 Some(_) => {
@@ -88,8 +88,8 @@ impl DataDir {
 
 /// Returns the API, peer and admin ports for a node of a new Region: the specified ports, or else the next port of each
 /// kind above those of `other_nodes`.
-fn initial_ports(other_nodes: &[NodeRecord], placement: &NodePlacement) -> [u16; 3] {
-    let next_port = |port: fn(&NodeRecord) -> u16| {
+fn initial_ports(other_nodes: &[ManifestNode], placement: &NodePlacement) -> [u16; 3] {
+    let next_port = |port: fn(&ManifestNode) -> u16| {
         let greatest = other_nodes.iter().map(port).max();
         greatest.unwrap_or(0).saturating_add(1)
     };
@@ -100,9 +100,9 @@ fn initial_ports(other_nodes: &[NodeRecord], placement: &NodePlacement) -> [u16;
 /// Sets a node's address and ports. If another node at that address has one of the ports, tries the next higher ports,
 /// or fails if the ports were specified explicitly.
 fn assign_address_and_ports(
-    other_nodes: &[NodeRecord],
+    other_nodes: &[ManifestNode],
     name: &NodeName,
-    node: &mut NodeRecord,
+    node: &mut ManifestNode,
     placement: &NodePlacement,
     mut ports: [u16; 3],
 ) -> Result<(), DataError> {

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::data::file_list::FileList;
-use crate::data::record::{ClusterRecord, RECORD_FILE, read_record, write_record};
+use crate::data::record::{ClusterManifest, RECORD_FILE, read_record, write_record};
 use crate::data::test_snapshot::has_contents;
 use crate::data::{DataDir, DataError, UnlistedRegions, absolute, has_data, io_at, lock};
 use crate::files;
@@ -288,7 +288,7 @@ impl Bundle {
         let existing_record = read_record(&self.root)?;
         let files = FileList::decode(&content).ok_or_else(corrupt)?;
         let bundled_record =
-            files.get(Path::new(RECORD_FILE)).and_then(|bytes| serde_json::from_slice::<ClusterRecord>(bytes).ok());
+            files.get(Path::new(RECORD_FILE)).and_then(|bytes| serde_json::from_slice::<ClusterManifest>(bytes).ok());
         let mut record = bundled_record.ok_or_else(corrupt)?;
         match &existing_record {
             Some(existing) => self.check_locks(existing, &record, &files)?,
@@ -327,8 +327,8 @@ impl Bundle {
     /// Fails if this host has locked key files, and would receive unlocked ones.
     fn check_locks(
         &self,
-        existing: &ClusterRecord,
-        bundled: &ClusterRecord,
+        existing: &ClusterManifest,
+        bundled: &ClusterManifest,
         files: &FileList,
     ) -> Result<(), BundleError> {
         let host = DataDir::in_memory(self.root.clone(), existing.clone());

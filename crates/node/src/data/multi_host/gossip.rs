@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::key_copies::HostKeyFiles;
 use crate::data::backup::secret_files::SecretFilesRequest;
-use crate::data::record::{ClusterRecord, NodeRecord, RegionRecord, read_record};
+use crate::data::record::{ClusterManifest, ManifestNode, ManifestRegion, read_record};
 use crate::data::{DataDir, DataError, io_at, lock};
 use crate::files;
 use crate::topology::Address;
@@ -27,7 +27,7 @@ use crate::topology::Address;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MembershipGossip {
     /// The sender's `cluster.json`.
-    record: ClusterRecord,
+    record: ClusterManifest,
     /// The nodes that the sender runs. The sender is authoritative for their addresses.
     own: Vec<String>,
     /// The sender's key files. A node of Keyrum 1.10 omits them.
@@ -40,7 +40,7 @@ impl MembershipGossip {
         self.own.iter().filter_map(|name| name.parse().ok()).collect()
     }
 
-    fn sender_runs(&self, region: &Region, node: &NodeRecord) -> bool {
+    fn sender_runs(&self, region: &Region, node: &ManifestNode) -> bool {
         self.own.contains(&format!("{region}/{}", node.id))
     }
 }
@@ -62,7 +62,7 @@ impl DataDir {
     pub fn record_remote_node(root: &Path, node: &NodeName, placement: NodePlacement) -> Result<Self, DataError> {
         Self::update_record(root, |data_dir| {
             data_dir.check_unused(node)?;
-            let mut record = NodeRecord::without_ports(node.id);
+            let mut record = ManifestNode::without_ports(node.id);
             let region = data_dir.region_mut(&node.region)?;
             let default_ports = region.nodes.first();
             let default_ports = default_ports.map_or([0; 3], |first| [first.api, first.peer, first.admin]);
@@ -221,7 +221,7 @@ fn json_handler<Q: DeserializeOwned, A: Serialize>(
     })
 }
 
-impl RegionRecord {
+impl ManifestRegion {
     /// Merges another host's record of this Region. `own` lists this host's nodes, whose addresses are never
     /// overwritten.
     fn merge(&mut self, other: &Self, gossip: &MembershipGossip, own: &[String]) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyrum_state::{FamilyRecord, Identity, Message, SharedImports, StoredPolicy};
+use keyrum_state::{FamilyDefinition, Identity, Message, SharedImports, StoredPolicy};
 
 /// The maximum number of messages in one delivery, which becomes one command in the other Region's log.
 pub(super) const MESSAGES_MAX: usize = 256;
@@ -87,7 +87,7 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
 
 /// Estimates the size of a multi-Region key's shared record, including its roster (the list of member keys) and the
 /// initial settings of new replicas.
-pub(super) fn bytes_of_record(record: &FamilyRecord) -> usize {
+pub(super) fn bytes_of_record(record: &FamilyDefinition) -> usize {
     let entry_bytes = |entry: &keyrum_state::RosterEntry| {
         let initial = entry.initial_settings.as_deref().map_or(0, |initial| {
             let tags: usize = initial.tags.iter().map(|(name, value)| name.len() + value.len()).sum();

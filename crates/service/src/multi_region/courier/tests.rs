@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use keyrum_state::{Account, FamilyRecord, Identity, Message, apply_command};
+use keyrum_state::{Account, FamilyDefinition, Identity, Message, apply_command};
 use keyrum_types::{KeySpec, KeyUsage, Origin, UnixMillis};
 
 use super::batch::{BYTES_MAX, MESSAGES_MAX, bytes_of};
@@ -104,7 +104,7 @@ async fn an_awaited_message_ends_the_batching_delay() {
 /// Catches a new replica's message that counts as load, which would also mean that it cannot end a batching delay.
 #[test]
 fn new_replicas_do_not_delay_the_next_delivery() {
-    let record = Arc::new(FamilyRecord {
+    let record = Arc::new(FamilyDefinition {
         key: tombstone(1).1.key().unwrap(),
         spec: KeySpec::SymmetricDefault,
         usage: KeyUsage::EncryptDecrypt,

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use keyrum_authz::ControlKind;
 use keyrum_state::{
-    AccessKey, AccessKeyOwner, Account, ControlPolicy, Identity, IdentityName, IdentityRecord, IdentityUpdate,
+    AccessKey, AccessKeyOwner, Account, ControlPolicy, Identity, IdentityName, IdentityRow, IdentityUpdate,
     Organization, Role, SessionKey, State, StoredPolicy, User,
 };
 use keyrum_types::{SealedMaterial, UnixMillis};
@@ -250,7 +250,7 @@ pub(crate) fn identity_text(identity: &Identity) -> String {
     text + &keys_text(identity.access_keys())
 }
 
-pub(crate) fn record_text(record: &IdentityRecord) -> String {
+pub(crate) fn record_text(record: &IdentityRow) -> String {
     format!("{}: {}", record.revision, identity_text(&record.identity))
 }
 

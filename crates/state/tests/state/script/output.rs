@@ -5,7 +5,7 @@
 //! primary moves.
 
 use keyrum_state::{
-    CompletedRotation, Event, Family, FamilyRecord, Grant, GrantConstraints, GrantPrincipal, Imports, Key, KeyUse,
+    CompletedRotation, Event, Family, FamilyDefinition, Grant, GrantConstraints, GrantPrincipal, Imports, Key, KeyUse,
     LastUse, MaterialVersion, Message, Refusal, RosterEntry, Rotation, SharedImports, Stamp, State, Transition,
 };
 use keyrum_types::{AliasName, GrantId, KeyId, MaterialId, Region};
@@ -336,7 +336,7 @@ fn shared_imports_text(imports: &SharedImports) -> String {
 }
 
 pub(crate) fn message_text(message: &Message) -> String {
-    let family_record_text = |record: &FamilyRecord, materials: &[MaterialVersion]| {
+    let family_record_text = |record: &FamilyDefinition, materials: &[MaterialVersion]| {
         let (primary_number, version) = (record.stamp.primary_number(), record.stamp.version);
         format!(
             "{} {primary_number}.{version} primary={} [{}] with {} of {} materials",
