@@ -28,8 +28,10 @@ use keyrum_server::explain::Explanation;
 use keyrum_server::explain::rerun::{RerunReport, RerunRequest};
 use keyrum_server::history::{LogPage, LogRequest, LogResponse};
 use keyrum_server::http::client;
-use keyrum_server::{FeedPage, RecoveryRequest, recovery_body, recovery_record};
+use keyrum_server::{FeedPage, RecoveryRequest, decode_key_views, recovery_body, recovery_record};
 use keyrum_service::{ClockOutlook, ClockOutlookQuery, Propagation, PropagationQuery};
+use keyrum_state::KeyRef;
+use keyrum_state::recovery::{KeyQuery, KeyView};
 use keyrum_types::{LogIndex, NodeId, Region};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -203,6 +205,13 @@ impl AdminClient {
             if matches!(request, RecoveryRequest::PauseDeliveries(_)) { LOCAL_TIMEOUT } else { GROUP_TIMEOUT };
         let body: Value = self.post("/recovery", recovery_body(request), timeout).await?;
         self.decode_record(&body)
+    }
+
+    /// Returns the Region's views of the keys that `query` selects.
+    pub async fn key_views(&self, query: &KeyQuery) -> Result<BTreeMap<KeyRef, KeyView>, AdminError> {
+        let request = recovery_body(&RecoveryRequest::Keys(query.clone()));
+        let body: Value = self.post("/recovery", request, GROUP_TIMEOUT).await?;
+        decode_key_views(&body).map_err(|cause| AdminError::UnexpectedResponse { addr: self.addr.clone(), cause })
     }
 
     /// Returns secret files of the node's host.

@@ -28,8 +28,8 @@ pub mod sts;
 pub mod tagging;
 
 pub use admin::{
-    Admin, Chunk, HostRouteHandler, HostRoutes, IdentitiesForm, IdentityFileError, RecoveryRequest, history,
-    recovery_body, recovery_record,
+    Admin, Chunk, HostRouteHandler, HostRoutes, IdentitiesForm, IdentityFileError, RecoveryRequest, decode_key_views,
+    history, recovery_body, recovery_record,
 };
 pub use api_request::{ApiAction, ApiRequest, ApiService};
 pub use backend::Backend;

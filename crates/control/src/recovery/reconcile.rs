@@ -135,7 +135,13 @@ impl Reconciler {
     /// Reads a page of key views from every Region. If more keys remain, also returns the last key that all Regions'
     /// pages cover.
     async fn read_key_views(&self, query: KeyQuery) -> Result<(KeyViews, Option<KeyRef>), Failure> {
-        let pages: Vec<(Region, BTreeMap<KeyRef, KeyView>)> = self.request_all(&RecoveryRequest::Keys(query)).await?;
+        let query = &query;
+        let requests = self.regions.iter().map(|(region, client)| async move {
+            let page = client.read(|node| async move { node.key_views(query).await }).await;
+            Ok::<_, Failure>((region.clone(), page.map_err(|error| format!("{region}: {error}"))?))
+        });
+        let pages = try_join_all(requests).await?;
+
         // A full page may be followed by more keys, so the combined result is complete only up to the earliest end of
         // such a page.
         let full = pages.iter().filter(|(_, page)| page.len() == KEY_VIEWS_MAX);

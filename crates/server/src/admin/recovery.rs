@@ -3,6 +3,7 @@
 //!
 //! Requests and responses carry the state machine's own types, so both are binary records in `{"record": BASE64}`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -10,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
 use keyrum_peers::codec;
 use keyrum_service::Service;
-use keyrum_state::recovery::{IdentityVersions, KeyQuery, RecoveryStep};
+use keyrum_state::recovery::{IdentityVersions, KeyQuery, KeyView, RecoveryStep};
 use keyrum_state::{IdentityName, KeyRef, Message};
 use keyrum_types::{Region, byte_string};
 use serde::de::DeserializeOwned;
@@ -24,7 +25,7 @@ use super::AdminError;
 pub enum RecoveryRequest {
     /// Returns the `RegionView`.
     Region,
-    /// Returns a `KeyView` for each key.
+    /// Returns a `KeyView` for each key, in a body that [`decode_key_views`] reads.
     Keys(KeyQuery),
     /// Commits a recovery step to the Region's log.
     Step(RecoveryStep),
@@ -80,6 +81,24 @@ pub fn recovery_record<T: DeserializeOwned>(body: &Value) -> Result<T, String> {
     codec::decode(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
 }
 
+/// Returns the JSON body that carries key views, and beside them the shared hash of each member, in order.
+fn key_views_body(views: &BTreeMap<KeyRef, KeyView>) -> Value {
+    let members = views.values().filter_map(|view| view.member.as_ref());
+    let mut body = recovery_body(views);
+    body["shared_hashes"] = members.map(|member| member.shared_hash).collect();
+    body
+}
+
+/// Decodes the response to [`RecoveryRequest::Keys`].
+pub fn decode_key_views(body: &Value) -> Result<BTreeMap<KeyRef, KeyView>, String> {
+    let mut views: BTreeMap<KeyRef, KeyView> = recovery_record(body)?;
+    let members = views.values_mut().filter_map(|view| view.member.as_mut());
+    for (position, member) in members.enumerate() {
+        member.shared_hash = body["shared_hashes"][position].as_u64();
+    }
+    Ok(views)
+}
+
 /// Decodes and executes a [`RecoveryRequest`], and returns the encoded response.
 pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, AdminError> {
     let request: RecoveryRequest =
@@ -94,7 +113,7 @@ pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Ad
     Ok(match request {
         RecoveryRequest::Region => service.inspect_state(|state| recovery_body(&state.region_view())).await,
         RecoveryRequest::Keys(query) => {
-            service.inspect_state(move |state| recovery_body(&state.key_views(&query))).await
+            service.inspect_state(move |state| key_views_body(&state.key_views(&query))).await
         }
         RecoveryRequest::KeysLackingMaterial(mut keys) => {
             let state = service.group().state();

@@ -155,6 +155,7 @@ impl<'s> Members<'s> {
             member.family.stamp != newest.family.stamp
                 || !member.incarnations().eq(newest.incarnations())
                 || rotation_period(member) != rotation_period(newest)
+                || member.shared_hash.zip(newest.shared_hash).is_some_and(|(own, newest)| own != newest)
         };
         let listed_members = newest.incarnations().filter(|(region, _)| planner.is_reachable(region));
         let actual_members = self.by_region.iter().map(|(region, member)| (*region, member.family.incarnation));

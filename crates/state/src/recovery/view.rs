@@ -7,12 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::{KeyState, MaterialId, Region};
 use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_128;
 
+use crate::codec::encoding::with_encoded;
 use crate::legacy::identity_merge;
+use crate::multi_region::shared_imports::shared_import_details;
 use crate::operations::key_state;
 use crate::operations::rotation_steps::rotation_of;
 use crate::{
-    AutomaticRotation, Channel, Family, IdentityName, IdentityUpdate, KeyRef, Message, Stamp, State, multi_region,
+    AutomaticRotation, Channel, Family, IdentityName, IdentityUpdate, Key, KeyRef, Message, Rotation, Stamp, State,
+    multi_region,
 };
 
 /// The maximum number of keys in one response to a [`KeyQuery`].
@@ -105,6 +109,13 @@ pub struct MemberView {
     pub pending: Option<MaterialId>,
     /// The member's automatic rotation settings.
     pub automatic: Option<AutomaticRotation>,
+    /// A hash of the dates, rotations and descriptions of imported material that all members share. A primary that has
+    /// lost part of its log uses its stamps a second time, so equal stamps do not prove that these are equal.
+    ///
+    /// The view's binary form is fixed, so the hash travels beside it. It is `None` if the node does not report it,
+    /// as during a rolling upgrade.
+    #[serde(skip)]
+    pub shared_hash: Option<u64>,
 }
 
 impl State {
@@ -188,12 +199,27 @@ impl State {
 
     fn member_view(&self, key_ref: KeyRef) -> Option<MemberView> {
         let (key, rotation) = (self.key(key_ref)?, rotation_of(self, key_ref));
+        let shared_hash = Some(self.shared_hash(key, &rotation));
         Some(MemberView {
             family: multi_region::family_of(self, key),
             state: key.state,
             materials: key.materials.iter().map(|material| material.id).collect(),
             pending: rotation.pending.map(|pending| pending.material.id),
             automatic: rotation.automatic,
+            shared_hash,
         })
+    }
+
+    /// Returns a member's [`MemberView::shared_hash`].
+    fn shared_hash(&self, key: &Key, rotation: &Rotation) -> u64 {
+        let pending = rotation.pending.as_ref().map(|pending| (pending.material.id, pending.started, pending.kind));
+        let imports = shared_import_details(self, key.reference());
+        let awaited = imports.awaited.map(|awaited| awaited.material);
+
+        let versions = key.materials.iter().map(|material| material.id).chain(awaited);
+        let descriptions: Vec<_> = versions.map(|id| imports.descriptions.get(&id)).collect();
+
+        let shared = (rotation.automatic, &rotation.rotations, pending, awaited, descriptions);
+        with_encoded(&shared, XxHash3_128::oneshot) as u64
     }
 }
