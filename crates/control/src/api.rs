@@ -9,7 +9,7 @@ use std::sync::Arc;
 use hyper::Method;
 use hyper::body::Bytes;
 use keyrum_endpoint::HookResponse;
-use keyrum_endpoint::api_faults::{CallFilter, CallPart};
+use keyrum_endpoint::call_log::{CallFilter, CallPart};
 use keyrum_node::topology::{Credentials, Topology};
 use keyrum_runtime::BoxFuture;
 use keyrum_server::protocol::form::form_pairs;

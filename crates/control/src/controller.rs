@@ -10,7 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use hyper::Method;
-use keyrum_endpoint::api_faults::{ApiOperation, CallFilter, CallList, CallPart, RerunInputs, operation_named};
+use keyrum_endpoint::api_faults::{ApiOperation, operation_named};
+use keyrum_endpoint::call_log::{CallFilter, CallList, CallPart, RerunInputs};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::NodeName;
 use keyrum_server::ApiService;

@@ -19,7 +19,7 @@ mod tests;
 
 use std::time::Duration;
 
-use keyrum_endpoint::api_faults::{CallList, CallPart, LoggedCall};
+use keyrum_endpoint::call_log::{CallList, CallPart, LoggedCall};
 use keyrum_types::escape_for_terminal;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

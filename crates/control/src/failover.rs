@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use keyrum_endpoint::api_faults::CallFilter;
+use keyrum_endpoint::call_log::CallFilter;
 use keyrum_endpoint::forward::{MANAGED_KEYS_FILE, Marker};
 pub use keyrum_failover::{
     Accepted, Finding, Flag, Judged, JudgedKind, Member, NotSeen, NotSeenKind, Outage, Provenance,

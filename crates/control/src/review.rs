@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use keyrum_endpoint::api_faults::{ApiFaultCount, CallList, CallPart, LoggedCall};
+use keyrum_endpoint::api_faults::ApiFaultCount;
+use keyrum_endpoint::call_log::{CallList, CallPart, LoggedCall};
 use keyrum_types::{Region, escape_for_terminal};
 use serde::Deserialize;
 

@@ -5,10 +5,11 @@
 //! - [`Endpoint`] calls nodes in the same process.
 //! - [`Proxy`] passes requests to nodes in other processes.
 //!
-//! They share the routes, the injected [`api_faults`], and the traits through which higher-level crates serve the
-//! console, the control API and LocalStack's routes.
+//! They share the routes, the injected [`api_faults`], the [`call_log`], and the traits through which higher-level crates
+//! serve the console, the control API and LocalStack's routes.
 
 pub mod api_faults;
+pub mod call_log;
 mod client_link_faults;
 pub mod console;
 mod executor;

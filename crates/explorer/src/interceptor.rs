@@ -24,9 +24,8 @@ use keyrum_control::controller::LocalCluster;
 use keyrum_control::diagnosis::{Diagnosis, DiagnosisRequest, diagnose_briefly};
 use keyrum_control::faults::{FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, parse_body, respond};
-use keyrum_endpoint::api_faults::{
-    ApiFault, ApiFaultEffect, ApiFaultInjection, ApiFaults, CallFilter, CallLog, NO_RESPONSE, OtherFailure,
-};
+use keyrum_endpoint::api_faults::{ApiFault, ApiFaultEffect, ApiFaultInjection, ApiFaults, NO_RESPONSE};
+use keyrum_endpoint::call_log::{CallFilter, CallLog, OtherFailure};
 use keyrum_endpoint::forward::is_on_behalf;
 use keyrum_endpoint::hook_response;
 use keyrum_endpoint::route::classify;

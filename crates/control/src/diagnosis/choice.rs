@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 
-use keyrum_endpoint::api_faults::LoggedCall;
+use keyrum_endpoint::call_log::LoggedCall;
 
 use super::DiagnosisRequest;
 

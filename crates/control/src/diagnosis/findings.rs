@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use keyrum_endpoint::api_faults::LoggedCall;
+use keyrum_endpoint::call_log::LoggedCall;
 
 /// How many calls are named for each kind of finding.
 const NAMED_MAX: usize = 2;

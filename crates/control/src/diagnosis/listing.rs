@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_endpoint::api_faults::{CallList, LoggedCall};
+use keyrum_endpoint::call_log::{CallList, LoggedCall};
 use keyrum_server::decision::{CallDecision, truncate};
 use keyrum_types::Operation;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use keyrum_endpoint::api_faults::CallList;
+use keyrum_endpoint::call_log::CallList;
 use keyrum_types::Region;
 
 use crate::faults::ledger::LedgerEntry;

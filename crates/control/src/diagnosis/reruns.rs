@@ -9,7 +9,7 @@ mod regions;
 use std::time::Duration;
 
 use keyrum_consensus::{HistoryEntry, ReadMode};
-use keyrum_endpoint::api_faults::{CallPart, LoggedCall, RerunInputs};
+use keyrum_endpoint::call_log::{CallPart, LoggedCall, RerunInputs};
 use keyrum_failover::Difference;
 use keyrum_server::decision::{Denial, truncate};
 use keyrum_server::explain::rerun::{

@@ -15,7 +15,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_consensus::NodeStatus;
-use keyrum_endpoint::api_faults::{ActiveApiFault, ApiFaultInjection, ApiFaults, CallFilter, CallList, RerunInputs};
+use keyrum_endpoint::api_faults::{ActiveApiFault, ApiFaultInjection, ApiFaults};
+use keyrum_endpoint::call_log::{CallFilter, CallList, RerunInputs};
 use keyrum_node::data::{CancelFlag, FileId};
 use keyrum_peers::NodeName;
 use keyrum_runtime::BoxFuture;

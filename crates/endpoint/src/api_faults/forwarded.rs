@@ -12,9 +12,9 @@ use keyrum_server::{ApiError, sts};
 use keyrum_types::Region;
 
 use super::{
-    ApiFaultEffect, ApiFaults, CONNECTION_RESET, CallLog, FaultEntry, InjectedError, KeyAndCallerNames, NO_RESPONSE,
-    OtherFailure, messages,
+    ApiFaultEffect, ApiFaults, CONNECTION_RESET, FaultEntry, InjectedError, KeyAndCallerNames, NO_RESPONSE, messages,
 };
+use crate::call_log::{CallLog, OtherFailure};
 use crate::route::{TARGET_HEADER, is_form};
 use crate::unsupported_services::signed_service;
 

@@ -16,7 +16,8 @@ use keyrum_server::{ApiAction, ApiError, ApiRequest, FeedRecorder};
 use keyrum_types::Region;
 use tokio::time::{Instant, timeout};
 
-use super::{ApiFaults, CallLog, FAULT_HEADER, InjectedError, KeyAndCallerNames, NO_RESPONSE, OtherFailure};
+use super::{ApiFaults, FAULT_HEADER, InjectedError, KeyAndCallerNames, NO_RESPONSE};
+use crate::call_log::{CallLog, Injected, OtherFailure};
 use crate::executor::{Executor, HttpResponse, Monitors};
 use crate::tag_writes::{KeyWrite, Outcome, Step, change_of, result_of};
 
@@ -274,7 +275,7 @@ impl InjectedError {
         let number = HeaderValue::from(self.number);
         response.headers_mut().insert(HeaderName::from_static(FAULT_HEADER), number);
         let extensions = response.extensions_mut();
-        extensions.insert(super::call_log::Injected { fault: self.number, error: self.error.code });
+        extensions.insert(Injected { fault: self.number, error: self.error.code });
         if let Some(breakage) = self.breakage {
             extensions.insert(breakage);
         }

@@ -7,19 +7,12 @@
 //!
 //! Faults are not persisted. A restarted endpoint has none.
 
-mod call_details;
-mod call_log;
 mod definition;
 mod forwarded;
 mod intercept;
 mod key_and_caller;
 mod messages;
-mod misaddressed;
-mod missed_waits;
 mod operations;
-mod other_failures;
-mod repetitions;
-mod rerun_inputs;
 #[cfg(test)]
 mod tests;
 
@@ -39,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-pub use call_log::{CallFilter, CallList, CallLog, CallPart, LoggedCall, PageMarker};
+use crate::call_log::CallLog;
 pub use definition::{
     ActiveApiFault, ApiFault, ApiFaultEffect, ApiFaultInjection, InvalidApiFault, operation_named,
     operations_selected_by,
@@ -47,8 +40,6 @@ pub use definition::{
 pub(crate) use key_and_caller::KeyAndCallerNames;
 pub use key_and_caller::can_name_key;
 pub use operations::ApiOperation;
-pub use other_failures::OtherFailure;
-pub use rerun_inputs::{FailedRequest, RerunInputs};
 
 /// The response header that marks an injected response. Its value is the fault's number.
 pub const FAULT_HEADER: &str = "x-keyrum-fault";

@@ -14,7 +14,8 @@ use regex::bytes::Regex;
 
 use super::markers::{Markers, Sign};
 use super::patterns::{DECLARES_IDENTITY, DECLARES_KEY, NAMES_KEY};
-use crate::api_faults::{ApiFaults, CallLog};
+use crate::api_faults::ApiFaults;
+use crate::call_log::CallLog;
 use crate::route::is_form;
 use crate::unsupported_services::signed_service;
 

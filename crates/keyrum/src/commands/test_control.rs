@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use keyrum_control::controller::Controller;
 use keyrum_control::propagation::StepResponse;
-use keyrum_endpoint::api_faults::CallFilter;
+use keyrum_endpoint::call_log::CallFilter;
 use keyrum_terminal::{output, prompt};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Reruns a failed call in the other Regions, on their newest states, and says what differs where it succeeds.
 
 use futures_util::future::join_all;
-use keyrum_endpoint::api_faults::LoggedCall;
+use keyrum_endpoint::call_log::LoggedCall;
 use keyrum_failover::{Cluster, Difference, FailedCall, RecordedCalls, compare_members};
 use keyrum_runtime::World;
 use keyrum_server::explain::rerun::{RerunCaller, RerunReport, RerunRequest, move_arns};

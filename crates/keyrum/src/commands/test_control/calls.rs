@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::iter;
 
 use keyrum_control::controller::Controller;
-use keyrum_endpoint::api_faults::{CallFilter, CallList, CallPart, LoggedCall};
+use keyrum_endpoint::call_log::{CallFilter, CallList, CallPart, LoggedCall};
 use keyrum_runtime::stdio::StdStream;
 use keyrum_terminal::output::{self, IgnoreBrokenPipe, colour};
 use keyrum_types::{escape_for_terminal, last_field_of};

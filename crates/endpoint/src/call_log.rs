@@ -6,9 +6,15 @@
 //! operation and Region so that a query can report an incomplete result.
 //!
 //! The log lists only request members that an audit record also contains, error messages, and what the node decided.
-//! It keeps more of a few calls, for [reruns](super::rerun_inputs).
+//! It keeps more of a few calls, for [reruns](RerunInputs).
 
+mod call_details;
 mod listing;
+mod misaddressed;
+mod missed_waits;
+mod other_failures;
+mod repetitions;
+mod rerun_inputs;
 mod reruns;
 
 use std::borrow::Cow;
@@ -29,11 +35,12 @@ use keyrum_server::{ApiAction, ApiRequest, ApiService};
 use keyrum_types::{Region, escape_for_terminal};
 use serde::{Deserialize, Serialize};
 
-use super::other_failures::{OtherFailure, OtherFailures};
-use super::repetitions::{Fingerprint, OpenFailures};
-use super::rerun_inputs::{FailedRequest, FailedRequests, OutputParameters};
-use super::{call_details, misaddressed};
 pub use listing::{CallFilter, CallList, CallPart, PageMarker};
+pub use other_failures::OtherFailure;
+use other_failures::OtherFailures;
+use repetitions::{Fingerprint, OpenFailures};
+pub use rerun_inputs::{FailedRequest, RerunInputs};
+use rerun_inputs::{FailedRequests, OutputParameters};
 
 /// The memory limit for all logged calls, in bytes. About 70,000 typical calls fit.
 const BYTES_MAX: usize = 18 << 20;
@@ -239,7 +246,7 @@ impl CallLog {
     }
 
     /// Returns a request's action, if the log has the calls of its service.
-    pub(super) fn logged_action(request: &ApiRequest<'_>) -> Option<ApiAction> {
+    pub(crate) fn logged_action(request: &ApiRequest<'_>) -> Option<ApiAction> {
         request.action.filter(|action| matches!(action, ApiAction::Kms(_) | ApiAction::Tagging(_)))
     }
 
@@ -360,7 +367,7 @@ impl CallLog {
     }
 
     /// Logs the caller of a call that a fault fails before any node executes it.
-    pub(super) fn set_caller(&self, ticket: u64, request: &ApiRequest<'_>, caller: SavedCaller) {
+    pub(crate) fn set_caller(&self, ticket: u64, request: &ApiRequest<'_>, caller: SavedCaller) {
         self.keep_request(ticket, request, Some(caller));
     }
 
@@ -375,17 +382,17 @@ impl CallLog {
     }
 
     /// Logs that the call's client begins to wait for a response that a fault withholds.
-    pub(super) fn begin_silence(&self, ticket: u64, request: &ApiRequest<'_>) {
+    pub(crate) fn begin_silence(&self, ticket: u64, request: &ApiRequest<'_>) {
         self.edit(ticket, |retained| retained.has_hung_up = Some(request.http.has_hung_up.clone()));
     }
 
     /// Logs that no fault withholds the call's response any longer.
-    pub(super) fn end_silence(&self, ticket: u64) {
+    pub(crate) fn end_silence(&self, ticket: u64) {
         self.edit(ticket, RetainedCall::end_silence);
     }
 
     /// Logs that the call is over for the endpoint. If a fault still withholds its response, its client has left.
-    pub(super) fn release_client(&self, ticket: u64, request: &ApiRequest<'_>) {
+    pub(crate) fn release_client(&self, ticket: u64, request: &ApiRequest<'_>) {
         let has_left = request.http.has_hung_up.load(Ordering::Relaxed);
         if has_left {
             self.open_failure(ticket, request);
@@ -397,7 +404,7 @@ impl CallLog {
     }
 
     /// Logs the decision in a response that a fault may still withhold.
-    pub(super) fn set_decision(&self, ticket: u64, response: &Response<Full<Bytes>>) {
+    pub(crate) fn set_decision(&self, ticket: u64, response: &Response<Full<Bytes>>) {
         self.edit(ticket, |retained| retained.set_decision(response));
     }
 
@@ -464,13 +471,13 @@ impl CallLog {
     }
 
     /// Returns the number that the next call will get.
-    pub(super) fn next_number(&self) -> u64 {
+    pub(crate) fn next_number(&self) -> u64 {
         let log = lock(&self.0);
         log.total - log.before_reset + 1
     }
 
     /// Returns the Regions that have received a request for KMS or STS.
-    pub(super) fn called_regions(&self) -> BTreeSet<Region> {
+    pub(crate) fn called_regions(&self) -> BTreeSet<Region> {
         let log = lock(&self.0);
         let retained = log.retained.iter().map(|retained| &retained.call.region);
         let of_kms = retained.chain(log.dropped.keys().map(|(_, region)| region)).flatten();
@@ -497,9 +504,9 @@ impl CallLog {
 
 /// The fault's number and the error's name, in the extensions of an injected response.
 #[derive(Clone)]
-pub(super) struct Injected {
-    pub(super) fault: u64,
-    pub(super) error: &'static str,
+pub(crate) struct Injected {
+    pub(crate) fault: u64,
+    pub(crate) error: &'static str,
 }
 
 fn insert_bounded<T: Ord>(set: &mut BTreeSet<T>, item: T) {
@@ -522,14 +529,14 @@ fn message_of(response: &Response<Full<Bytes>>) -> Option<String> {
     Some(message)
 }
 
-pub(super) fn as_text<'v>(value: &'v Value<'_>) -> Option<&'v str> {
+fn as_text<'v>(value: &'v Value<'_>) -> Option<&'v str> {
     match value {
         Value::Text(text) => Some(text),
         _ => None,
     }
 }
 
-pub(super) fn string_map(value: &Value<'_>) -> Option<BTreeMap<String, String>> {
+fn string_map(value: &Value<'_>) -> Option<BTreeMap<String, String>> {
     let Value::Object(members) = value else {
         return None;
     };

@@ -8,7 +8,7 @@ use keyrum_server::protocol::json::{self, Members, Value};
 use keyrum_server::{ApiAction, ApiRequest};
 use keyrum_types::{MessageType, Operation};
 
-use super::call_log::as_text;
+use super::as_text;
 
 /// Returns the message type of a Sign or Verify request, unless it is invalid.
 pub(super) fn message_type(action: ApiAction, members: &Members<'_>) -> Option<MessageType> {

@@ -6,8 +6,7 @@ use keyrum_server::decision::CallDecision;
 use keyrum_server::explain::rerun::Producer;
 use serde_json::{Map, json};
 
-use super::{CallLog, LogState, LoggedCall, RetainedCall};
-use crate::api_faults::RerunInputs;
+use super::{CallLog, LogState, LoggedCall, RerunInputs, RetainedCall};
 
 /// How many different sets of parameters are tried.
 const PRODUCERS_MAX: usize = 100;

@@ -12,8 +12,7 @@ use keyrum_server::decision::CallDecision;
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
-use super::{CallLog, LogState, LoggedCall, RetainedCall};
-use crate::api_faults::missed_waits;
+use super::{CallLog, LogState, LoggedCall, RetainedCall, missed_waits};
 
 /// How many calls a report has before the earliest one that it may explain.
 const REPORT_CONTEXT: usize = 1000;
@@ -140,7 +139,7 @@ pub struct CallList {
 }
 
 impl CallFilter {
-    pub(in crate::api_faults) fn matches(&self, operation: &str, region: Option<&Region>) -> bool {
+    pub(super) fn matches(&self, operation: &str, region: Option<&Region>) -> bool {
         self.operation.as_deref().is_none_or(|filter| filter == operation)
             && self.region.as_ref().is_none_or(|filter| Some(filter) == region)
     }

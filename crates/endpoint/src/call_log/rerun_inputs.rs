@@ -9,7 +9,7 @@ use keyrum_types::{EncryptionAlgorithm, LogIndex, MacAlgorithm, MessageType, Ope
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::call_log::{LoggedCall, as_text, string_map};
+use super::{LoggedCall, as_text, string_map};
 
 /// How many failed requests are kept.
 const FAILED_MAX: usize = 16;
