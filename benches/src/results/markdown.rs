@@ -52,13 +52,13 @@ pub(crate) fn terminal_output(results: &Results, requested: &[Part]) -> String {
     text
 }
 
-/// Returns the README's comparisons with the build that they describe.
+/// Returns the README's comparisons, which describe the binary of `make run`, with its commit and the machine.
 pub(super) fn readme_table(results: &Results) -> String {
-    let mut table = header(&["Measurement", "Compared with", "Binary of `make run`", "Packaged binary"]);
+    let mut table = header(&["Measurement", "Compared with", "Keyrum"]);
     for row in results.rows().filter(|row| row.is_in_readme) {
         let baseline = row.baseline.as_ref().map_or_default(figure);
-        let from_source = format!("{} ({})", comparison(row.ratio(), row.unit), row.unit.format(row.value));
-        table += &table_row(&[&row.label, &baseline, &from_source, &comparison(row.packaged_ratio, row.unit)]);
+        let result = format!("{} ({})", comparison(row.ratio(), row.unit), row.unit.format(row.value));
+        table += &table_row(&[&row.label, &baseline, &result]);
     }
 
     let build = &results.build;
@@ -66,9 +66,7 @@ pub(super) fn readme_table(results: &Results) -> String {
         "dist" => "",
         _ => "\n**The load generator and the bare server lacked the `dist` profile, which distorts the ratios.**",
     };
-    let packaged =
-        build.packaged.as_ref().map_or_default(|binary| format!("\nThe packaged binary {}.", optimization(binary)));
-    format!("{table}\nMeasured at {} on {}.{packaged}{caveat}\n", build.keyrum.origin(), build.machine)
+    format!("{table}\nMeasured at {} on {}.{caveat}\n", build.keyrum.origin(), build.machine)
 }
 
 /// Says whether the packaged binary had a recorded profile, as a sentence without its subject.

@@ -181,8 +181,8 @@ fn the_packaged_binary_has_the_same_commit() {
     assert_eq!(Results::resume(Ok(both.clone()), build(), &[Part::Keys]), Ok(both));
 }
 
-/// Catches a figure in the other binary's column, a shorter time that counts as slower, a winner within the error of
-/// measurement, and pages that disagree.
+/// Catches the packaged binary's figure in the README, a shorter time that counts as slower, a winner within the error
+/// of measurement, and pages that disagree.
 #[test]
 fn both_pages_show_the_same_comparisons() {
     let mut part = part_result(Ending::Completed, &[("Internal", None)]);
@@ -195,22 +195,21 @@ fn both_pages_show_the_same_comparisons() {
     results.record(Part::Create, part);
 
     let table = markdown::readme_table(&results);
-    let rows = "---|\n| Rate | etcd: 250/s | 0.40x, **slower** (100/s) | 1.50x, faster |\n\
-        | Time | etcd: 100 ms | 0.50x the time, faster (50 ms) | not measured |\n\
-        | Close | etcd: 105/s | 0.95x, level (100/s) | 1.05x, level |\n\n";
+    let rows = "---|\n| Rate | etcd: 250/s | 0.40x, **slower** (100/s) |\n\
+        | Time | etcd: 100 ms | 0.50x the time, faster (50 ms) |\n\
+        | Close | etcd: 105/s | 0.95x, level (100/s) |\n\n";
     assert!(table.contains(rows), "{table}");
     assert!(markdown::page(&results).contains("| 100/s | etcd: 250/s | 0.40x; packaged: 1.50x |"));
 }
 
 /// Catches a page that claims a recorded profile for a packaged binary that had none.
 #[test]
-fn both_pages_say_whether_the_packaged_binary_had_a_profile() {
+fn the_page_says_whether_the_packaged_binary_had_a_profile() {
     for (profile, expected) in [("dist-pgo", "with"), ("dist-plain", "without"), ("unknown", "may lack")] {
         let packaged = Some(Binary { profile: profile.to_owned(), ..build().keyrum });
         let results = Results::new(Build { packaged, ..build() });
-        for text in [markdown::readme_table(&results), markdown::page(&results)] {
-            assert!(text.contains(&format!("{expected} profile-guided optimization.")), "{text}");
-        }
+        let page = markdown::page(&results);
+        assert!(page.contains(&format!("{expected} profile-guided optimization.")), "{page}");
     }
 }
 
@@ -238,6 +237,9 @@ fn the_published_results_are_complete() {
 
     let table = markdown::readme_table(&results);
     assert!(table.contains("fakecloud") && !table.contains("not measured"), "see benches/README.md:\n{table}");
+    for row in results.rows().filter(|row| row.is_in_readme) {
+        assert!(row.packaged_ratio.is_some(), "{} lacks the packaged binary; see benches/README.md", row.label);
+    }
 }
 
 /// Catches a README whose table does not start with the cost of a test.
