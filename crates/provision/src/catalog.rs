@@ -184,7 +184,7 @@ pub struct LoadedResource {
     /// Whether its `DeletionPolicy` keeps the resource when it leaves the template.
     pub is_retained: bool,
     /// Whether this is a role that SAM generates for a Step Functions state machine. Keyrum 1.4 did not generate such
-    /// roles, so a cluster that it seeded lacks them.
+    /// roles, and 2.0 skipped them if one lacked a value, so a cluster that those versions seeded may lack them.
     pub is_state_machine_role: bool,
     /// The line of the logical ID.
     pub at: Position,

@@ -39,7 +39,7 @@ use self::overrides::Overrides;
 pub(crate) use self::policy::may_deny;
 use self::report::Report;
 use self::resource::Evaluated;
-use self::stacks::{Loader, Resource, SamOwner, Stack};
+use self::stacks::{Loader, Resource, Stack};
 use crate::catalog::{LoadedStack, StackFormat};
 use crate::description::Description;
 use crate::position::Position;
@@ -142,15 +142,6 @@ pub(crate) struct TemplateSource<'a> {
     pub(crate) text: Option<String>,
 }
 
-/// Removes the roles that SAM generates for state machines, and returns them.
-fn remove_state_machine_roles<'a>(stacks: impl Iterator<Item = &'a mut Stack>) -> Vec<Kept> {
-    let is_role = |_: &String, resource: &mut Resource| resource.sam_owner == Some(SamOwner::StateMachine);
-    let remove = |Stack { resources, target, .. }: &'a mut Stack| {
-        resources.extract_if(.., is_role).map(move |(id, _)| Kept::Declaration(target.clone(), id))
-    };
-    stacks.flat_map(remove).collect()
-}
-
 /// Translates one or more templates. A stack that names no account or Region gets the default ones. `parameters` are
 /// the names and values of `--seed-parameter`. `files` remembers across starts which file each stack came from.
 pub(crate) fn translate(
@@ -161,40 +152,14 @@ pub(crate) fn translate(
 ) -> Result<Description> {
     let overrides = Overrides::new(parameters);
     let mut report = Report::default();
-    let mut stacks = load_stacks(sources, default_account, default_region, &overrides, files, &mut report)?;
+    let stacks = load_stacks(sources, default_account, default_region, &overrides, files, &mut report)?;
 
-    // Translate, in several attempts if necessary. Each gets a copy of the report, so a failed one leaves no trace.
-    // An attempt stops at its first missing value, and `list_all` extends that error to all of them.
-    let mut first_problem = None;
-    let translation = loop {
-        let problem = match translate_stacks(&stacks, &overrides, default_region, report.clone()) {
-            Ok(translation) => break translation,
-            Err(problem) => {
-                let is_about_missing = problem.missing.is_some();
-                let problem = missing::list_all(&Evaluator::new(&stacks, &overrides), problem);
-                primary_keys::add_advice(&Evaluator::new(&stacks, &overrides), problem, is_about_missing)
-            }
-        };
-
-        // Try again without the roles of state machines: first those of the problem's file, then all. Keyrum 1.4
-        // generated no such roles, and the templates that it loaded must still load. Each retry removes a role, so the
-        // loop ends.
-        let in_file = stacks.iter_mut().filter(|stack| stack.template.at.file == problem.at.file);
-        let (whose, roles) = match remove_state_machine_roles(in_file) {
-            roles if roles.is_empty() => ("all", remove_state_machine_roles(stacks.iter_mut())),
-            roles => ("this file's", roles),
-        };
-        if roles.is_empty() {
-            // The roles were not the cause. Report the problem of the templates as the user wrote them.
-            return Err(first_problem.unwrap_or(problem));
-        }
-
-        let warning = format!("the roles of {whose} state machines are not loaded: {}", problem.text);
-        let stack = stacks.iter().position(|stack| stack.template.at.file == problem.at.file).unwrap_or(0);
-        let skip = Skip::permissions(None, warning.replacen("the", "The", 1)).keeping(roles);
-        report.skip_with_warning(stack, &stacks[stack].target.name, &problem.at, skip, warning);
-        first_problem.get_or_insert(problem);
-    };
+    // The translation stops at its first missing value, and `list_all` extends that error to all of them.
+    let translation = translate_stacks(&stacks, &overrides, default_region, report).map_err(|problem| {
+        let is_about_missing = problem.missing.is_some();
+        let problem = missing::list_all(&Evaluator::new(&stacks, &overrides), problem);
+        primary_keys::add_advice(&Evaluator::new(&stacks, &overrides), problem, is_about_missing)
+    })?;
 
     // Reject a `--seed-parameter` that nothing uses. `overrides` has marked each one that was looked up, by any
     // evaluator. The error needs a position, so it gets line 1 of the first file.

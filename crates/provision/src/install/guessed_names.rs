@@ -89,7 +89,7 @@ fn find_mismatch<'a>(earlier: &[&'a StackResource], stacks: &[&'a LoadedStack]) 
         }
     }
 
-    // Version 1.4 generated no roles for state machines, so a stack that it created may lack one that its file has.
+    // A stack that a version before 3.0 created may lack the role of a state machine, although its file has one.
     let only_new = only_in_template.into_values().find(|named| !named.resource.is_state_machine_role)?;
     Some(Mismatch { old: only_earlier?, new: &only_new.resource.arn })
 }

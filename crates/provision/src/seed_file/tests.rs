@@ -165,17 +165,6 @@ Resources: {{Key: {{Type: AWS::KMS::Key, Properties: {{Description: !ImportValue
     project.check("outer", "outer includes itself");
 }
 
-/// Catches a state machine that loses its role because one in another file lacks a value.
-#[test]
-fn state_machines_of_other_files_keep_their_roles() {
-    let valid = "Transform: AWS::Serverless-2016-10-31
-Resources: {Flow: {Type: AWS::Serverless::StateMachine, Properties: {Policies: [KMSEncryptPolicy: {KeyId: abc}]}}}";
-    let project = Project::new(&[("a", valid), ("b", &valid.replace("abc", "!ImportValue Key"))]);
-    let seeds = project.read("a b", &[]).unwrap();
-    let counts = seeds.catalog().unwrap().stacks.iter().map(|stack| stack.resources.len());
-    assert_eq!(Vec::from_iter(counts), [1, 0]);
-}
-
 /// Catches an error that names only the effect of an invisible character, a comment or an empty file.
 #[test]
 fn errors_name_the_real_cause() {

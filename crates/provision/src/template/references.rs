@@ -137,14 +137,6 @@ impl<'a> Scope<'a> {
 
     /// Returns an attribute of a resource, which may be [`REF`]. `name` is the whole reference.
     fn attribute(self, resource: &Resource, attribute: &str, name: &str, at: &Position) -> Result<TemplateNode> {
-        // Keyrum loads the role that SAM generates for a state machine, yet a supplied value wins. Keyrum 1.4 required
-        // one, so existing key policies name the supplied role.
-        if resource.sam_owner == Some(SamOwner::StateMachine)
-            && let Some(text) = self.supplied(name)
-        {
-            return Ok(at.text(text));
-        }
-
         let kind = resource.kind.as_str();
         // For these types, the match below lists every known attribute. Any other type, even a loaded one such as an
         // alias, falls back to `skipped_attribute`.

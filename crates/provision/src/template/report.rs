@@ -20,7 +20,7 @@ use crate::position::Position;
 use crate::skip::Skip;
 
 /// The outcome of each resource, and the warnings.
-#[derive(Default, Clone)]
+#[derive(Default)]
 pub(super) struct Report {
     /// The lines about each stack's loaded resources, by the stack's index.
     loaded: BTreeMap<usize, Vec<String>>,

@@ -456,7 +456,7 @@ fn undeployable_templates_get_a_warning() {
 }
 
 /// Catches a state machine without its role or with a function's globals, a stored placeholder that changes, and a
-/// template that no longer loads because of the role.
+/// role that is silently dropped because it lacks a value.
 #[test]
 fn a_state_machine_gets_a_role() {
     let template = "Transform: AWS::Serverless-2016-10-31
@@ -477,11 +477,10 @@ Resources:
             "arn:aws:placeholder:::Queue.Arn",
         ],
     );
-    check(
-        &template.replace("abc", "!ImportValue Key"),
-        &[],
-        &["warning on line 7: the roles of this file's state machines are not loaded: Key is not"],
-    );
+
+    let importing = template.replace("abc", "!ImportValue Key");
+    check(&importing, &[], &["app.yaml:7: Key is not", "--seed-parameter"]);
+    check(&importing, &["Key=def"], &[":role/app-FlowRole-", "key/def"]);
 }
 
 /// Catches a size limit that applies to each nested template separately.
