@@ -4,8 +4,8 @@
 //! For example, a template's custom resource calls ReplicateKey. Keyrum does not run it, so the key has no replica. The
 //! loader leaves a [`Gap`], and the check reports the key as unchecked instead of broken.
 //!
-//! Each note is stored as JSON in an entry of the stack record, [`Stacks`], whose name starts with `note:` instead of
-//! `arn:`. Notes are therefore replicated, and follow restarts, resets and backups, without a format of their own.
+//! Each note is stored as JSON in an entry of the stacks' inventory, [`Stacks`], whose name starts with `note:` instead
+//! of `arn:`. Notes are therefore replicated, and follow restarts, resets and backups, without a format of their own.
 
 use keyrum_state::{StackResource, Stacks};
 use keyrum_types::{AccountId, Region};
@@ -289,7 +289,7 @@ impl Note {
         notes.iter().enumerate().map(entry).collect()
     }
 
-    /// Returns whether an entry of the stack record stores a note instead of a resource.
+    /// Returns whether an entry of the stacks' inventory stores a note instead of a resource.
     pub fn is_entry(entry: &StackResource) -> bool {
         entry.arn.starts_with(ENTRY_PREFIX)
     }
@@ -310,7 +310,7 @@ impl Note {
         }
     }
 
-    /// Returns the notes in a stack record.
+    /// Returns the notes in an inventory.
     pub fn all_in(stacks: &Stacks) -> impl Iterator<Item = Self> {
         let is_note = |entry: &&StackResource| Self::is_entry(entry) && entry.account_of_role_entry().is_none();
         stacks.iter().filter(is_note).map(Self::of_entry)

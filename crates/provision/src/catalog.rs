@@ -48,7 +48,7 @@ pub struct Catalog {
     pub unknown_principals: BTreeMap<String, Position>,
     /// The digest of each file that was read.
     pub(crate) digests: Digests,
-    /// The stack record's entries that say which roles can be assumed. They are set once all files have been read.
+    /// The stacks' inventory's entries that say which roles can be assumed. They are set once all files have been read.
     pub(crate) role_entries: Vec<keyrum_state::StackResource>,
 }
 

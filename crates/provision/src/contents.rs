@@ -303,7 +303,7 @@ fn by_region(services: &[Service]) -> install::RegionServices<'_> {
 fn successor_count(services: &[Service]) -> usize {
     let count_on = |node: &Service| {
         let state = node.group().state();
-        state.identities().filter(|record| record.identity.unique_id().is_some_and(is_successor_id)).count()
+        state.identities().filter(|stored| stored.identity.unique_id().is_some_and(is_successor_id)).count()
     };
     services.iter().map(count_on).max().unwrap_or(0)
 }

@@ -6,7 +6,7 @@
 //!
 //! | Step | Modules | Result |
 //! |---|---|---|
-//! | Collect | `terraform`, `export` | An `inventory` of the keys, principals and policies of all files |
+//! | Collect | `terraform`, `export` | The `resources`: the keys, principals and policies of all files |
 //! | Compare | `drift`, `undefined_keys` | Notes on where the files disagree, and on the keys that they lack |
 //! | Build | `keys`, `identities` | The seeds and identities, with policies that `repair` has made readable |
 //!
@@ -22,7 +22,7 @@ use serde::Deserializer as _;
 use serde::de::{self, IgnoredAny, MapAccess, Visitor};
 
 use self::export::Export;
-use self::inventory::Inventory;
+use self::resources::DeployedResources;
 use self::terraform::{Reading, Stage, State};
 use crate::catalog::StackFormat;
 use crate::defaults::SeedDefaults;
@@ -35,10 +35,10 @@ use crate::target::Target;
 mod drift;
 mod export;
 mod identities;
-mod inventory;
 mod keys;
 pub(crate) mod repair;
 mod report;
+mod resources;
 mod terraform;
 mod undefined_keys;
 
@@ -189,7 +189,8 @@ pub(crate) fn translate(
     let mut claims = Vec::from_iter(states.iter().map(|(source, _)| claim(source, defaults)));
     files.assign(&mut claims);
     let mut roots = BTreeSet::from_iter(templates.catalog.stacks.iter().map(|stack| stack.root_stack.clone()));
-    let mut inventory = Inventory { template_holders: templates.template_holders.clone(), ..Inventory::default() };
+    let mut deployed =
+        DeployedResources { template_holders: templates.template_holders.clone(), ..DeployedResources::default() };
     let mut readings = Vec::new();
     for (Claim { file, target, .. }, (source, state)) in claims.into_iter().zip(states) {
         if !roots.insert((target.name.clone(), target.region.clone(), target.account)) {
@@ -199,72 +200,72 @@ pub(crate) fn translate(
             );
             return Err(SeedFileError::invalid(&Position::of_file(file), problem));
         }
-        let stack = inventory.report.add_stack(&target, file, StackFormat::Terraform);
+        let stack = deployed.report.add_stack(&target, file, StackFormat::Terraform);
         readings.push(Reading::new(state, stack, target, source.region.clone()));
     }
 
     // A resource without an ARN may take its account from any file.
-    inventory.accounts.extend(readings.iter().flat_map(Reading::accounts).copied());
-    inventory.accounts.extend(exports.iter().map(|(_, export)| export.account));
+    deployed.accounts.extend(readings.iter().flat_map(Reading::accounts).copied());
+    deployed.accounts.extend(exports.iter().map(|(_, export)| export.account));
 
     let (mut plans, applied): (Vec<_>, Vec<_>) = readings.into_iter().partition(Reading::is_plan);
-    let resolved = Vec::from_iter(plans.iter().map(|plan| plan.resolve_links(&inventory, defaults)));
+    let resolved = Vec::from_iter(plans.iter().map(|plan| plan.resolve_links(&deployed, defaults)));
     plans.iter_mut().zip(&resolved).for_each(|(plan, resolved)| plan.use_resolved(resolved));
 
-    // Only a second inventory, without the states, shows where they contradict an export.
-    let exported = (!applied.is_empty() && !exports.is_empty()).then(|| inventory.without_resources());
-    collect(&plans, &applied, &exports, &mut inventory);
+    // Only a second reading, without the states, shows where they contradict an export.
+    let exported = (!applied.is_empty() && !exports.is_empty()).then(|| deployed.without_resources());
+    collect(&plans, &applied, &exports, &mut deployed);
     if let Some(mut exported) = exported {
         collect(&plans, &[], &exports, &mut exported);
-        drift::add_gaps(&mut inventory, &exported);
+        drift::add_gaps(&mut deployed, &exported);
     }
-    undefined_keys::add_notes(&mut inventory);
-    applied.iter().for_each(|state| state.note_listed_policies(&mut inventory));
+    undefined_keys::add_notes(&mut deployed);
+    applied.iter().for_each(|state| state.note_listed_policies(&mut deployed));
 
     let organization =
-        terraform::organization::load(plans.iter().chain(&applied), defaults.organization, &mut inventory.report)?;
+        terraform::organization::load(plans.iter().chain(&applied), defaults.organization, &mut deployed.report)?;
     let mut description = Description { organization, ..Description::default() };
-    keys::build(&mut inventory, &mut description);
-    description.identities = identities::build(&mut inventory, templates);
-    (description.catalog, description.summary) = inventory.report.finish();
+    keys::build(&mut deployed, &mut description);
+    description.identities = identities::build(&mut deployed, templates);
+    (description.catalog, description.summary) = deployed.report.finish();
     Ok(description)
 }
 
-/// Adds the resources of plans, states and exports to an inventory.
+/// Adds the resources of plans, states and exports to `deployed`.
 fn collect<'a>(
     plans: &[Reading<'a>],
     states: &[Reading<'a>],
     exports: &[(&SeedSource, &Export)],
-    inventory: &mut Inventory,
+    deployed: &mut DeployedResources,
 ) {
     // A resource such as an alias refers to a key or role of any file, so all of those come first.
-    plans.iter().chain(states).for_each(|reading| reading.define(inventory));
-    let accounts = Vec::from_iter(exports.iter().map(|(source, export)| export.collect(source, exports, inventory)));
+    plans.iter().chain(states).for_each(|reading| reading.define(deployed));
+    let accounts = Vec::from_iter(exports.iter().map(|(source, export)| export.collect(source, exports, deployed)));
 
     // A file that has been superseded would add what is gone, such as a grant.
     for readings in [plans, states] {
         for (index, reading) in readings.iter().enumerate() {
-            readings[..index].iter().for_each(|earlier| reading.compare_with(earlier, inventory));
+            readings[..index].iter().for_each(|earlier| reading.compare_with(earlier, deployed));
         }
     }
     for (index, (_, export)) in exports.iter().enumerate() {
         if let Some(earlier) = exports[..index].iter().position(|(_, earlier)| export.contradicts(earlier)) {
-            inventory.report.rival_file(&accounts[index], &accounts[earlier]);
+            deployed.report.rival_file(&accounts[index], &accounts[earlier]);
         }
     }
 
     // First what exists, and then what the plans change. The last policy with a name counts, and the first alias.
-    states.iter().chain(plans).for_each(|reading| reading.attach(Stage::Existing, inventory));
-    plans.iter().for_each(|plan| plan.retract(inventory));
-    plans.iter().for_each(|plan| plan.attach(Stage::Changed, inventory));
-    for removal in std::mem::take(&mut inventory.removals) {
-        if !inventory.givers.contains_key(&(removal.holder.clone(), removal.held.clone())) {
-            inventory.report_removal(&removal);
+    states.iter().chain(plans).for_each(|reading| reading.attach(Stage::Existing, deployed));
+    plans.iter().for_each(|plan| plan.retract(deployed));
+    plans.iter().for_each(|plan| plan.attach(Stage::Changed, deployed));
+    for removal in std::mem::take(&mut deployed.removals) {
+        if !deployed.givers.contains_key(&(removal.holder.clone(), removal.held.clone())) {
+            deployed.report_removal(&removal);
         }
     }
 
-    plans.iter().chain(states).for_each(|reading| reading.finish(inventory));
-    std::mem::take(&mut inventory.removals).iter().for_each(|removal| inventory.report_removal(removal));
+    plans.iter().chain(states).for_each(|reading| reading.finish(deployed));
+    std::mem::take(&mut deployed.removals).iter().for_each(|removal| deployed.report_removal(removal));
 }
 
 /// Lets each plan replace the state from which it was made, if that is loaded too. The documents are sorted by rank.

@@ -1,8 +1,9 @@
 //! Builds users, roles and managed policies, for templates, states and exports alike.
 //!
 //! A *holder* is a role, user or group, which holds policies. A reader collects its holders, takes them through
-//! [`flatten`], and builds each result with [`Holder::into_identity`]. The type parameter `D` is the reader's own record of
-//! where something is defined. Each reader reacts to a missing piece itself: a template fails, and a state has a gap.
+//! [`flatten`], and builds each result with [`Holder::into_identity`]. The type parameter `D` is the reader's own
+//! description of where something is defined. Each reader reacts to a missing piece itself: a template fails, and a
+//! state has a gap.
 //!
 //! Deviation: a group is not created. Each of its members gets the group's policies instead, so the inline policy
 //! `extra` of the group `team` becomes each member's policy `team@extra`.
@@ -199,7 +200,7 @@ impl<D> Holder<D> {
         }
     }
 
-    /// Returns a copy with other records of its definitions, and without its own properties.
+    /// Returns a copy with other descriptions of its definitions, and without its own properties.
     pub(crate) fn policies_as<E>(&self, convert: impl Fn(&D) -> E) -> Holder<E> {
         let inline = |policy: &InlinePolicy<D>| InlinePolicy {
             definition: convert(&policy.definition),

@@ -4,8 +4,8 @@
 //! A *stack* is one loaded template, state or export. Unlike in the glossary, an *identity* is only a role, user or
 //! managed policy. At every *start* (launch of Keyrum) and every reset of the cluster, [`run`] takes these steps:
 //!
-//! 1. `record` stores in every Region which resources belong to which stack. From that, a later start can tell what was
-//!    removed from the files.
+//! 1. `inventory` stores in every Region which resources belong to which stack. From that, a later start can tell what
+//!    was removed from the files.
 //! 2. `creation` creates the missing keys and replicas. Those of a stack are locked, and count as *unfinished*.
 //! 3. `plan` compares everything with the description, and `execution` applies the resulting changes. An unfinished key
 //!    gets its settings there, so the next start completes it if this one is interrupted.
@@ -28,10 +28,10 @@ use self::creation::Creation;
 pub(crate) use self::creation::group_by_region;
 use self::difference::Notice;
 use self::identity_update::ChangedIds;
+use self::inventory::Inventory;
 pub(crate) use self::lockout::check_removals;
 use self::plan::Plan;
 use self::rebinding::Replacements;
-use self::record::Record;
 pub(crate) use self::regions::RegionServices;
 use self::regions::Regions;
 use crate::catalog::LoadedStack;
@@ -48,6 +48,7 @@ mod edits;
 mod execution;
 mod guessed_names;
 mod identity_update;
+mod inventory;
 mod key_update;
 mod leftovers;
 mod lockout;
@@ -57,7 +58,6 @@ mod plan;
 mod policy_arns;
 mod provenance;
 mod rebinding;
-mod record;
 mod regions;
 mod stored_notes;
 mod suspension;
@@ -100,13 +100,13 @@ pub(crate) async fn run(
 
     let mut regions = Regions::read(nodes).await.map_err(failed)?;
     let mut baseline = edits::read(description, &regions, options.scope);
-    let mut record = Record::default();
+    let mut inventory = Inventory::default();
     if has_stacks {
-        record = Record::begin(description, files, &regions, &baseline, &mut notice)
+        inventory = Inventory::begin(description, files, &regions, &baseline, &mut notice)
             .await
             .map_err(|problem| SeedFileError::Stacks { problem })?;
     } else {
-        Record::renew_notes(&description.catalog, &regions).await.map_err(failed)?;
+        Inventory::renew_notes(&description.catalog, &regions).await.map_err(failed)?;
     }
 
     // A stack's replica gets its policy only once it exists.
@@ -118,14 +118,15 @@ pub(crate) async fn run(
         // A conflict creates nothing, and a plan changes nothing, so neither leaves the files partly loaded.
         let created = creation.run().await;
         if is_first_pass && matches!(created, Err(SeedFileError::Conflict { .. })) {
-            record.withdraw(&regions).await;
+            inventory.withdraw(&regions).await;
         }
         keys_created += created?;
         regions.refresh().await.map_err(failed)?;
 
-        let plan = Plan::new(description, &regions, &mut record.entries, &mut baseline, &mut replacements, &mut notice);
-        if is_first_pass && plan.is_err() && !record.adds_keys {
-            record.withdraw(&regions).await;
+        let plan =
+            Plan::new(description, &regions, &mut inventory.entries, &mut baseline, &mut replacements, &mut notice);
+        if is_first_pass && plan.is_err() && !inventory.adds_keys {
+            inventory.withdraw(&regions).await;
         }
         let plan = plan?;
         identities_created += plan.identities_created;
@@ -133,7 +134,7 @@ pub(crate) async fn run(
         execution::execute(plan, &regions, &all_files).await?;
 
         regions.refresh().await.map_err(failed)?;
-        record.follow_new_arns(&regions);
+        inventory.follow_new_arns(&regions);
         if notice.resolved.is_empty() {
             break;
         }
@@ -143,24 +144,24 @@ pub(crate) async fn run(
     if let Some(wanted) = &description.organization {
         let stored = regions.home_state().organization();
         let (wanted, gaps) = unknown_parts::fill_in_organization(wanted, stored, &description.catalog);
-        record.notes.of_organization = gaps;
+        inventory.notes.of_organization = gaps;
         let installed = organization::install(&wanted, &description.catalog, regions.home, options.scope).await;
         summary += &installed.map_err(|error| failed(error.to_string()))?;
         regions.refresh().await.map_err(failed)?;
-        record.notes.has_earlier_organization = regions.home_state().organization() != Some(&wanted);
+        inventory.notes.has_earlier_organization = regions.home_state().organization() != Some(&wanted);
     } else if !options.has_declared_organization
         && let Some(Organization { id, .. }) = regions.home_state().organization()
     {
-        record.notes.has_earlier_organization = true;
+        inventory.notes.has_earlier_organization = true;
         summary += &format!(
             "keyrum: the organization {id} applies, although the seed files did not load it; to remove it, run `keyrum \
              identity delete {id}`\n"
         );
     }
-    let organization_differs = description.organization.is_some() && record.notes.has_earlier_organization;
+    let organization_differs = description.organization.is_some() && inventory.notes.has_earlier_organization;
     if has_stacks {
         let name_warnings =
-            record.finish(description, files, &regions, &baseline, &mut notice).await.map_err(failed)?;
+            inventory.finish(description, files, &regions, &baseline, &mut notice).await.map_err(failed)?;
         let existing = description.identities.len().saturating_sub(identities_created);
         summary += &format!(
             "keyrum: roles, users and managed policies: {identities_created} created, {existing} already existed\n{}{name_warnings}",

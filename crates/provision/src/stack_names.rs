@@ -15,7 +15,7 @@
 //! The last two names are a [`Guess`], because a stack of that name may exist from another file. Paths cannot show
 //! whether that file was this one, so this module rejects nothing. `install::guessed_names` compares the contents.
 //!
-//! The *record* is the file `stack-files.json`, with one *entry* for each stack. It is not replicated state, because
+//! The *file list* is the file `stack-files.json`, with one *entry* for each stack. It is not replicated state, because
 //! templates are evaluated before any node runs. Backups include it.
 
 use std::io;
@@ -42,7 +42,7 @@ pub(crate) struct Claim<'a> {
     pub(crate) is_named: bool,
 }
 
-/// An entry of the record: the file from which a stack was last loaded.
+/// An entry of the file list: the file from which a stack was last loaded.
 #[derive(Serialize, Deserialize)]
 struct StackFile {
     stack: String,
@@ -55,14 +55,14 @@ struct StackFile {
     relative: Option<PathBuf>,
 }
 
-/// A stack whose name neither the user nor the record has given to its file.
+/// A stack whose name neither the user nor the file list has given to its file.
 pub(crate) struct Guess {
     pub(crate) file: PathBuf,
     pub(crate) target: Target,
     pub(crate) earlier_file: EarlierFile,
 }
 
-/// What the record says about the file that last had a guessed stack name.
+/// What the file list says about the file that last had a guessed stack name.
 pub(crate) enum EarlierFile {
     /// The name has no entry: the stack is new, or was loaded by Keyrum 1.4 or from a pipe.
     Unrecorded {
@@ -76,14 +76,14 @@ pub(crate) enum EarlierFile {
     Other(PathBuf),
 }
 
-/// The record of a data directory: the file of each of its stacks.
+/// The file list of a data directory: the file of each of its stacks.
 ///
 /// A start uses it in this order:
 ///
 /// 1. [`read`](Self::read) loads the entries of earlier starts.
 /// 2. [`assign`](Self::assign) names the stacks, and updates the entries in memory only.
 /// 3. Once the nodes run, `install` checks the [`guesses`](Self::guesses), and may reject the start.
-/// 4. Only then does it [`write`](Self::write) the record, because a stored name is never checked again.
+/// 4. Only then does it [`write`](Self::write) the file list, because a stored name is never checked again.
 ///
 /// A reset of the cluster repeats the last two steps, which then do nothing.
 #[derive(Default)]
@@ -94,7 +94,7 @@ pub(crate) struct StackFiles {
     stacks: Vec<StackFile>,
     /// This start's guesses, from [`assign`](Self::assign).
     guesses: Vec<Guess>,
-    /// Whether this start has stored the record. It is atomic because `install` has only a shared reference.
+    /// Whether this start has stored the file list. It is atomic because `install` has only a shared reference.
     is_written: AtomicBool,
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn is_recordable(file: &Path) -> bool {
     file.is_file() && file.to_str().is_some_and(|path| path != "/dev/stdin")
 }
 
-/// Returns a stack's *place*, its account and Region, as the text that the record stores.
+/// Returns a stack's *place*, its account and Region, as the text that the file list stores.
 fn place_text(target: &Target) -> String {
     format!("{}/{}", target.account, target.region)
 }
@@ -155,7 +155,7 @@ impl StackFiles {
         data.join(STACK_FILES).exists()
     }
 
-    /// Reads the record of a data directory, which may not exist yet.
+    /// Reads the file list of a data directory, which may not exist yet.
     pub(crate) fn read(data_dir: Option<&Path>) -> Result<Self, SeedFileError> {
         let mut stacks = Vec::new();
         if let Some(file) = data_dir.map(|dir| dir.join(STACK_FILES)).filter(|file| file.exists()) {
@@ -172,7 +172,7 @@ impl StackFiles {
         })
     }
 
-    /// Returns the guesses that `install` still has to check. There are none once the record is written, or with a
+    /// Returns the guesses that `install` still has to check. There are none once the file list is written, or with a
     /// temporary data directory, which has no earlier stacks.
     pub(crate) fn guesses(&self) -> &[Guess] {
         if self.data_dir.is_none() || self.is_written.load(Ordering::Relaxed) {
@@ -181,7 +181,7 @@ impl StackFiles {
         &self.guesses
     }
 
-    /// Stores the record in the data directory, once per start. The names are no longer guesses from then on.
+    /// Stores the file list in the data directory, once per start. The names are no longer guesses from then on.
     pub(crate) fn write(&self) -> Result<(), String> {
         if !self.is_written.load(Ordering::Relaxed) {
             self.write_file().map_err(|cause| {
@@ -194,7 +194,7 @@ impl StackFiles {
         Ok(())
     }
 
-    /// Writes the record, unless the data directory is temporary or has never had a stack.
+    /// Writes the file list, unless the data directory is temporary or has never had a stack.
     fn write_file(&self) -> io::Result<()> {
         match &self.data_dir {
             Some(dir) if !self.stacks.is_empty() || dir.join(STACK_FILES).exists() => {
@@ -230,7 +230,7 @@ impl StackFiles {
             }
         }
 
-        // Apply the names, and update the record in memory.
+        // Apply the names, and update the file list in memory.
         for (claim, target) in claims.iter_mut().zip(targets) {
             claim.target = target;
             self.record(claim);

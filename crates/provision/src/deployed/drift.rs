@@ -11,8 +11,8 @@ use keyrum_state::GrantPrincipal;
 use keyrum_types::{Region, account_of, alias_arn};
 use serde_json::{Value, json};
 
-use super::inventory::{Holder, Inventory, Key, KeyPlace};
 use super::repair::concerns_kms;
+use super::resources::{DeployedResources, Holder, Key, KeyPlace};
 use crate::description::WantedState;
 use crate::holders::HolderKind;
 use crate::skip::Skip;
@@ -60,8 +60,8 @@ impl Element {
 }
 
 /// Adds a gap for each resource of `all` that differs in `exported`, which has the same files without the states.
-pub(super) fn add_gaps(all: &mut Inventory, exported: &Inventory) {
-    let Inventory { keys, holders, policies, report, .. } = all;
+pub(super) fn add_gaps(all: &mut DeployedResources, exported: &DeployedResources) {
+    let DeployedResources { keys, holders, policies, report, .. } = all;
     for (place, key) in keys.iter().filter(|(place, _)| exported.is_exported(&place.arn())) {
         let parts = |key| key_parts(place, key, exported);
         if let Some(reason) = difference(&parts(key), exported.keys.get(place).map(parts)) {
@@ -102,7 +102,7 @@ fn difference(parts: &Parts, exported: Option<Parts>) -> Option<String> {
         .then(|| format!("a state and the export disagree about its {}; {REMEDY}", differing.join(" and its ")))
 }
 
-fn key_parts(place: &KeyPlace, key: &Key, exported: &Inventory) -> Parts {
+fn key_parts(place: &KeyPlace, key: &Key, exported: &DeployedResources) -> Parts {
     let mut parts = Parts::from([
         ("key state".to_owned(), Part::KeyState(key.state)),
         ("primary Region".to_owned(), Part::PrimaryRegion(key.primary_region.clone())),

@@ -1,4 +1,4 @@
-//! Reads an account's export, which `python -m keyrum.export` writes, into an inventory.
+//! Reads an account's export, which `python -m keyrum.export` writes, into `resources`.
 //!
 //! The file has AWS's own responses, with their pages joined. A response is either complete or absent. An absent one
 //! could not be read, and is a *gap*: it never counts as empty.
@@ -20,8 +20,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use self::format::{ExportedKey, ExportedRegion, Grant, Iam, KeyMetadata, Principal, Unreadable};
-use super::inventory::{Entity, Inventory, Key, KeyPlace, ManagedPolicy, grant_id, grant_principal, parse_key_id};
 use super::report::Definition;
+use super::resources::{
+    DeployedResources, Entity, Key, KeyPlace, ManagedPolicy, grant_id, grant_principal, parse_key_id,
+};
 use crate::catalog::StackFormat;
 use crate::description::WantedState;
 use crate::holders::{HolderKind, HolderName, InlinePolicy};
@@ -102,18 +104,18 @@ impl Export {
         self.account == other.account && (self.iam.contradicts(&other.iam) || self.regions.iter().any(differs_in))
     }
 
-    /// Adds the export's stacks, keys and identities to an inventory, and returns the definition of its account.
+    /// Adds the export's stacks, keys and identities to `deployed`, and returns the definition of its account.
     /// `all` are the loaded exports, another of which may have the identities that this one could not read.
     pub(super) fn collect(
         &self,
         source: &SeedSource,
         all: &[(&SeedSource, &Self)],
-        inventory: &mut Inventory,
+        deployed: &mut DeployedResources,
     ) -> Definition {
         let name = source.stack.as_deref().unwrap_or("export");
         let mut add_stack = |name: String, region: Region, address: String| {
             let target = Target { name, account: self.account, region, tags: BTreeMap::new() };
-            Definition { stack: inventory.report.add_stack(&target, &source.path, StackFormat::Export), address }
+            Definition { stack: deployed.report.add_stack(&target, &source.path, StackFormat::Export), address }
         };
 
         // IAM has no Region, but the name of a stack needs one that is the same at every start.
@@ -124,43 +126,49 @@ impl Export {
         let regions = Vec::from_iter(regions);
 
         if let Some(first) = regions.first() {
-            inventory.report.note(first, Note::WithoutConsumers { file: source.path.display().to_string() });
+            deployed.report.note(first, Note::WithoutConsumers { file: source.path.display().to_string() });
         }
 
         let is_supplied = all.iter().any(|(_, other)| other.account == self.account && other.iam.is_complete());
         if self.iam.is_complete() || !is_supplied {
-            self.collect_iam(&iam, inventory);
+            self.collect_iam(&iam, deployed);
         }
         for ((region, exported), definition) in self.regions.iter().zip(&regions) {
-            self.collect_region(region, exported, definition, inventory);
+            self.collect_region(region, exported, definition, deployed);
         }
         iam
     }
 
-    fn collect_region(&self, region: &Region, exported: &ExportedRegion, at: &Definition, inventory: &mut Inventory) {
+    fn collect_region(
+        &self,
+        region: &Region,
+        exported: &ExportedRegion,
+        at: &Definition,
+        deployed: &mut DeployedResources,
+    ) {
         let arn_start = format!("arn:{}:kms:{region}:{}:", region.partition(), self.account);
         let Some(keys) = &exported.keys else {
             let reason = format!("its keys are unknown, because {}", why_absent("ListKeys", &exported.unreadable));
             let skip = Skip::gap(GapKind::Key, reason).of_keys([], Some(region));
-            return inventory.report.skip(at, skip.keeping([Kept::ResourcesFrom(arn_start)]));
+            return deployed.report.skip(at, skip.keeping([Kept::ResourcesFrom(arn_start)]));
         };
-        inventory.exported.push(arn_start.clone());
+        deployed.exported.push(arn_start.clone());
         for key in keys {
-            collect_key(key, &Definition { stack: at.stack, address: key.key_arn.clone() }, region, inventory);
+            collect_key(key, &Definition { stack: at.stack, address: key.key_arn.clone() }, region, deployed);
         }
 
         let Some(aliases) = &exported.aliases else {
             let reason =
                 format!("its aliases are unknown, because {}", why_absent("ListAliases", &exported.unreadable));
             let skip = Skip::gap(GapKind::KeySettings, reason).of_keys([], Some(region));
-            return inventory.report.skip(at, skip.keeping([Kept::ResourcesFrom(format!("{arn_start}alias/"))]));
+            return deployed.report.skip(at, skip.keeping([Kept::ResourcesFrom(format!("{arn_start}alias/"))]));
         };
         for alias in aliases {
             let arn = format!("{arn_start}{}", alias.alias_name);
             let definition = Definition { stack: at.stack, address: arn.clone() };
             let Some(key) = &alias.target_key_id else {
                 // AWS lists the alias of a managed key that it has not created yet.
-                inventory.report.skip(&definition, Skip::harmless(Harmless::NoEffectInAws));
+                deployed.report.skip(&definition, Skip::harmless(Harmless::NoEffectInAws));
                 continue;
             };
 
@@ -168,18 +176,18 @@ impl Export {
             let id = key.rsplit('/').next().and_then(parse_key_id);
             let target = id.map(|id| KeyPlace { key: KeyRef { account: self.account, id }, region: region.clone() });
             let skip = match target {
-                Some(target) if inventory.keys.contains_key(&target) || !inventory.report.may_have(&target.arn()) => {
-                    inventory.add_alias(&definition, &alias.alias_name, &target);
+                Some(target) if deployed.keys.contains_key(&target) || !deployed.report.may_have(&target.arn()) => {
+                    deployed.add_alias(&definition, &alias.alias_name, &target);
                     continue;
                 }
                 Some(_) => Skip::harmless(Harmless::CoveredElsewhere),
                 None => Skip::gap(GapKind::KeySettings, "the ID of its key is malformed").of_keys([], Some(region)),
             };
-            inventory.report.skip(&definition, skip.keeping([Kept::Resource(arn)]));
+            deployed.report.skip(&definition, skip.keeping([Kept::Resource(arn)]));
         }
     }
 
-    fn collect_iam(&self, at: &Definition, inventory: &mut Inventory) {
+    fn collect_iam(&self, at: &Definition, deployed: &mut DeployedResources) {
         let Iam {
             role_detail_list: Some(roles),
             user_detail_list: Some(users),
@@ -193,10 +201,10 @@ impl Export {
             let cause = why_absent("GetAccountAuthorizationDetails", &self.iam.unreadable);
             let kept = Kept::ResourcesFrom(format!("arn:{}:iam::{}:", self.partition, self.account));
             let skip = Skip::permissions(None, format!("its identities are unknown, because {cause}"));
-            return inventory.report.skip(at, skip.keeping([kept]));
+            return deployed.report.skip(at, skip.keeping([kept]));
         };
 
-        inventory.exported.push(format!("arn:{}:iam::{}:", self.partition, self.account));
+        deployed.exported.push(format!("arn:{}:iam::{}:", self.partition, self.account));
         for policy in policies {
             let definition = Definition { stack: at.stack, address: policy.arn.clone() };
             let Some(document) = policy.document().map(|document| document.0.clone()) else {
@@ -205,12 +213,12 @@ impl Export {
                     Some(_) => Skip::permissions(None, "the export lacks its document"),
                     None => Skip::harmless(Harmless::CoveredElsewhere),
                 };
-                inventory.report.skip(&definition, skip.keeping([Kept::Resource(policy.arn.clone())]));
+                deployed.report.skip(&definition, skip.keeping([Kept::Resource(policy.arn.clone())]));
                 continue;
             };
 
             if account_id_of(&policy.arn).is_none() {
-                inventory.aws_documents.insert(policy.arn.clone(), document);
+                deployed.aws_documents.insert(policy.arn.clone(), document);
                 continue;
             }
             let managed = ManagedPolicy {
@@ -220,20 +228,20 @@ impl Export {
                 tags: BTreeMap::new(),
                 document,
             };
-            inventory.add_policy(policy.arn.clone(), managed);
+            deployed.add_policy(policy.arn.clone(), managed);
         }
 
         for (kind, principals) in [(HolderKind::Group, groups), (HolderKind::User, users), (HolderKind::Role, roles)] {
             for principal in principals {
-                self.collect_holder(kind, principal, at.stack, inventory);
+                self.collect_holder(kind, principal, at.stack, deployed);
             }
         }
     }
 
-    fn collect_holder(&self, kind: HolderKind, principal: &Principal, stack: usize, inventory: &mut Inventory) {
+    fn collect_holder(&self, kind: HolderKind, principal: &Principal, stack: usize, deployed: &mut DeployedResources) {
         let definition = Definition { stack, address: principal.arn.clone() };
         for group in &principal.group_list {
-            inventory.holder(HolderKind::Group, self.account, &self.partition, group);
+            deployed.holder(HolderKind::Group, self.account, &self.partition, group);
         }
 
         let entity = Entity {
@@ -245,7 +253,7 @@ impl Export {
             session_seconds_max: principal.max_session_duration,
             ..Entity::new(definition.clone(), &principal.arn)
         };
-        let Some(holder) = inventory.define_holder(kind, &principal.arn, entity) else {
+        let Some(holder) = deployed.define_holder(kind, &principal.arn, entity) else {
             return;
         };
 
@@ -262,8 +270,8 @@ impl Export {
     }
 }
 
-fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, inventory: &mut Inventory) {
-    let report = &mut inventory.report;
+fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, deployed: &mut DeployedResources) {
+    let report = &mut deployed.report;
     let Some(place) = KeyPlace::parse(&exported.key_arn) else {
         return report
             .skip(at, Skip::gap(GapKind::Key, "Keyrum cannot load a key with this ARN").of_keys([], Some(region)));
@@ -304,7 +312,7 @@ fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, invento
     }
     for grant in exported.grants.iter().flatten() {
         let known = ["EncryptionContextEquals", "EncryptionContextSubset", "SourceArn"];
-        inventory.note_other_constraints(at, &place, &grant.constraints, &known);
+        deployed.note_other_constraints(at, &place, &grant.constraints, &known);
     }
 
     key.policy = exported.policy.as_ref().map(|document| document.0.clone());
@@ -316,16 +324,16 @@ fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, invento
     let grants = exported.grants.iter().flatten().map(|grant| grant_of(grant, place.key.account));
     key.grants = grants.map(|grant| (grant.id, grant)).collect();
     for id in key.grants.keys() {
-        inventory.report.give_grant(at, place.arn(), *id);
+        deployed.report.give_grant(at, place.arn(), *id);
     }
 
     let family = exported.key_metadata.as_ref().and_then(|metadata| metadata.multi_region_configuration.as_ref());
     if key.primary_region.is_none() {
         let replicas = family.into_iter().flat_map(|family| &family.replica_keys);
         let places = replicas.filter_map(|replica| KeyPlace::parse(&replica.arn));
-        inventory.listed_replicas.extend(places.map(|replica| (at.clone(), replica)));
+        deployed.listed_replicas.extend(places.map(|replica| (at.clone(), replica)));
     }
-    inventory.add_key(place, key);
+    deployed.add_key(place, key);
 }
 
 /// Returns a key with the properties of DescribeKey, or why it cannot be loaded.

@@ -1,4 +1,4 @@
-//! Builds the managed policies, users and roles of an inventory, and the notes about policies whose *holder*, the role,
+//! Builds the managed policies, users and roles in `resources`, and the notes about policies whose *holder*, the role,
 //! user or group, is defined elsewhere.
 //!
 //! Deviation: an AWS managed policy that Keyrum does not ship becomes a policy of the account, with the document from
@@ -11,22 +11,22 @@ use keyrum_control::failover::{Note, Origin, UnknownValue};
 use keyrum_state::{Identity, PolicyArn, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, aws_policies};
 use keyrum_types::{AccountId, partition_of};
 
-use super::inventory::{Entity, Holder, Inventory, ManagedPolicy};
 use super::repair::{allowing_nothing, make_readable, policy_concerns_kms, without_other_services};
 use super::report::{Definition, Report};
+use super::resources::{DeployedResources, Entity, Holder, ManagedPolicy};
 use crate::catalog::{Giver, MANAGED_POLICY, ROLE, USER};
 use crate::description::Description;
 use crate::holders::{CopyNames, HolderKind, HolderName, Holders, InlinePolicy, flatten};
 use crate::position::Position;
 use crate::skip::{Harmless, Kept, Part, Skip};
 
-/// Returns the inventory's managed policies, users and roles, in this order. Adds to the catalog of `templates` which of their
-/// stacks give policies to the members of their groups.
-pub(super) fn build(inventory: &mut Inventory, templates: &mut Description) -> Vec<(Position, Identity)> {
-    join_template_groups(inventory);
-    note_groups(inventory);
+/// Returns the deployed managed policies, users and roles, in this order. Adds to the catalog of `templates` which of
+/// their stacks give policies to the members of their groups.
+pub(super) fn build(deployed: &mut DeployedResources, templates: &mut Description) -> Vec<(Position, Identity)> {
+    join_template_groups(deployed);
+    note_groups(deployed);
 
-    let Inventory { holders, template_holders, policies, aws_documents, report, .. } = inventory;
+    let DeployedResources { holders, template_holders, policies, aws_documents, report, .. } = deployed;
     let of_templates = templates.identities.iter().filter_map(|(_, identity)| match identity {
         Identity::Policy(policy) => Some((policy.account, format!("{}{}", policy.path, policy.name))),
         _ => None,
@@ -97,7 +97,7 @@ fn template_givers(
 
 /// Connects the states to the templates' groups: their members get the policies that states give those groups, and the
 /// members that states add get the templates' policies.
-fn join_template_groups(Inventory { holders, template_holders, .. }: &mut Inventory) {
+fn join_template_groups(DeployedResources { holders, template_holders, .. }: &mut DeployedResources) {
     for (name, user) in template_holders.iter() {
         for group in user.groups.keys() {
             let Some(Holder { inline, attached, .. }) = holders.get(group) else { continue };
@@ -130,7 +130,7 @@ fn join_template_groups(Inventory { holders, template_holders, .. }: &mut Invent
 }
 
 /// Passes what is unknown about each group on to its members.
-fn note_groups(Inventory { holders, template_holders, report, .. }: &mut Inventory) {
+fn note_groups(DeployedResources { holders, template_holders, report, .. }: &mut DeployedResources) {
     for user in holders.values() {
         for (name, membership) in &user.groups {
             let group = &holders[name];

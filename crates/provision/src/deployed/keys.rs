@@ -1,4 +1,4 @@
-//! Builds the seeds and settings of the keys in an inventory. A key and its replicas become one seed.
+//! Builds the seeds and settings of the keys in `resources`. A key and its replicas become one seed.
 //!
 //! No file has key material, so each key gets random material, also if its material in AWS is imported.
 
@@ -8,16 +8,16 @@ use keyrum_service::{KeySeed, RegionalSettings, RotationSeed};
 use keyrum_types::{AccountId, KeySpec, Origin};
 use serde_json::json;
 
-use super::inventory::{Inventory, Key, KeyPlace};
 use super::repair::make_readable;
 use super::report::Report;
+use super::resources::{DeployedResources, Key, KeyPlace};
 use crate::catalog::{KEY, REPLICA_KEY};
 use crate::description::{DescribedKey, Description, KeySource, LOCKED_POLICY, WantedKey, WantedState, symmetric_seed};
 use crate::skip::{Harmless, Kept, Part, Skip};
 
-/// Moves the inventory's keys into a description.
-pub(super) fn build(inventory: &mut Inventory, description: &mut Description) {
-    let Inventory { keys, listed_replicas, report, .. } = inventory;
+/// Moves the deployed keys into a description.
+pub(super) fn build(deployed: &mut DeployedResources, description: &mut Description) {
+    let DeployedResources { keys, listed_replicas, report, .. } = deployed;
     for (definition, place) in listed_replicas.iter().filter(|(_, place)| !keys.contains_key(place)) {
         let reason = format!("its replica in {0} is not loaded; export {0} too", place.region);
         report.skip(definition, place.gap(GapKind::Key, reason));

@@ -1,4 +1,4 @@
-//! Reads a state or plan of Terraform or OpenTofu into an inventory.
+//! Reads a state or plan of Terraform or OpenTofu into `resources`.
 //!
 //! `document` parses the file into instances, and `links` fills in what a plan's unknown values refer to.
 //! A [`Reading`] then passes the instances to `kms` and `iam` in these steps:
@@ -20,8 +20,8 @@ use keyrum_types::{AccountId, Region};
 use self::context::Context;
 pub(super) use self::document::State;
 use self::instance::{Instance, Kind};
-use super::inventory::Inventory;
 use super::report::Definition;
+use super::resources::DeployedResources;
 use crate::defaults::SeedDefaults;
 use crate::holders::HolderKind;
 use crate::skip::{Harmless, Skip};
@@ -71,9 +71,9 @@ impl<'a> Reading<'a> {
         self.0.state.is_plan
     }
 
-    /// Returns a copy of a plan, with the values that its references show. The inventory must have all files' accounts.
-    pub(super) fn resolve_links(&self, inventory: &Inventory, defaults: &SeedDefaults<'_>) -> State {
-        self.0.resolve_links(inventory, defaults)
+    /// Returns a copy of a plan, with the values that its references show. `deployed` must have all files' accounts.
+    pub(super) fn resolve_links(&self, deployed: &DeployedResources, defaults: &SeedDefaults<'_>) -> State {
+        self.0.resolve_links(deployed, defaults)
     }
 
     /// Reads that copy from now on.
@@ -82,84 +82,84 @@ impl<'a> Reading<'a> {
     }
 
     /// Adds a gap if `other` is another version of this state or plan. Their union is neither version.
-    pub(super) fn compare_with(&self, other: &Self, inventory: &mut Inventory) {
+    pub(super) fn compare_with(&self, other: &Self, deployed: &mut DeployedResources) {
         if self.0.state.contradicts(other.0.state) {
-            inventory.report.rival_file(&self.0.whole_file(), &other.0.whole_file());
+            deployed.report.rival_file(&self.0.whole_file(), &other.0.whole_file());
         }
     }
 
-    pub(super) fn define(&self, inventory: &mut Inventory) {
+    pub(super) fn define(&self, deployed: &mut DeployedResources) {
         let Self(context) = self;
         let file = context.whole_file();
-        (0..context.state.skipped).for_each(|_| inventory.report.skip(&file, Skip::harmless(Harmless::OtherService)));
+        (0..context.state.skipped).for_each(|_| deployed.report.skip(&file, Skip::harmless(Harmless::OtherService)));
         if context.state.has_failed {
             for kind in [GapKind::Key, GapKind::Permissions] {
-                inventory.report.skip(&file, Skip::gap(kind, "planning failed, so the plan is incomplete"));
+                deployed.report.skip(&file, Skip::gap(kind, "planning failed, so the plan is incomplete"));
             }
         }
         if context.state.is_empty {
-            inventory.report.empty_file(&file);
+            deployed.report.empty_file(&file);
         }
-        self.note_commands(inventory);
-        self.note_unread_input(inventory);
-        self.note_late_values(inventory);
-        self.note_possible_gaps(inventory);
-        context.note_consumers(inventory);
+        self.note_commands(deployed);
+        self.note_unread_input(deployed);
+        self.note_late_values(deployed);
+        self.note_possible_gaps(deployed);
+        context.note_consumers(deployed);
 
         for instance in &context.state.instances {
             match instance.kind {
                 Kind::Key { is_replica, is_external } => {
-                    context.define_key(instance, is_replica, is_external, inventory)
+                    context.define_key(instance, is_replica, is_external, deployed)
                 }
-                Kind::Holder(kind) => context.define_holder(instance, kind, inventory),
-                Kind::ServiceLinkedRole => context.define_service_linked_role(instance, inventory),
-                Kind::ManagedPolicy => context.define_policy(instance, inventory),
-                Kind::Data => Context::note_path(instance, inventory),
+                Kind::Holder(kind) => context.define_holder(instance, kind, deployed),
+                Kind::ServiceLinkedRole => context.define_service_linked_role(instance, deployed),
+                Kind::ManagedPolicy => context.define_policy(instance, deployed),
+                Kind::Data => Context::note_path(instance, deployed),
                 Kind::Unread(Rule::Endpoint) => {
                     let service = instance.text("id").zip(instance.text("service_name"));
-                    inventory.endpoint_services.extend(service.map(|(id, name)| (id.to_owned(), name.to_owned())));
+                    deployed.endpoint_services.extend(service.map(|(id, name)| (id.to_owned(), name.to_owned())));
                 }
                 _ => {}
             }
         }
     }
 
-    pub(super) fn retract(&self, inventory: &mut Inventory) {
-        self.0.state.previous.iter().for_each(|previous| self.0.retract(previous, inventory));
+    pub(super) fn retract(&self, deployed: &mut DeployedResources) {
+        self.0.state.previous.iter().for_each(|previous| self.0.retract(previous, deployed));
     }
 
-    pub(super) fn attach(&self, stage: Stage, inventory: &mut Inventory) {
+    pub(super) fn attach(&self, stage: Stage, deployed: &mut DeployedResources) {
         let Self(context) = self;
         for instance in context.state.instances.iter().filter(|it| it.is_changed == (stage == Stage::Changed)) {
             match instance.kind {
-                Kind::KeyPolicy => context.set_key_policy(instance, inventory),
-                Kind::Grant => context.add_grant(instance, inventory),
+                Kind::KeyPolicy => context.set_key_policy(instance, deployed),
+                Kind::Grant => context.add_grant(instance, deployed),
                 Kind::InlinePolicy(_) | Kind::Attachment(_) | Kind::Attachments | Kind::ExclusiveAttached(_) => {
-                    context.give_policies(instance, inventory);
+                    context.give_policies(instance, deployed);
                 }
-                Kind::GroupMembers | Kind::UserGroups => context.add_members(instance, inventory),
+                Kind::GroupMembers | Kind::UserGroups => context.add_members(instance, deployed),
                 _ => {}
             }
         }
     }
 
-    pub(super) fn finish(&self, inventory: &mut Inventory) {
+    pub(super) fn finish(&self, deployed: &mut DeployedResources) {
         let Self(context) = self;
         for instance in &context.state.instances {
             match instance.kind {
-                Kind::Alias => context.add_alias(instance, inventory),
-                Kind::Grant => context.find_issuer(instance, inventory),
+                Kind::Alias => context.add_alias(instance, deployed),
+                Kind::Grant => context.find_issuer(instance, deployed),
                 Kind::ExclusiveInline(kind) | Kind::ExclusiveAttached(kind) => {
-                    context.enforce_list(instance, kind, inventory);
+                    context.enforce_list(instance, kind, deployed);
                 }
-                Kind::Unread(rule) => self.note_unread(instance, rule, inventory),
+                Kind::Unread(rule) => self.note_unread(instance, rule, deployed),
                 _ => {}
             }
         }
     }
 
     /// Adds a gap for each provisioner's command, which runs with the credentials of the deployment.
-    fn note_commands(&self, inventory: &mut Inventory) {
+    fn note_commands(&self, deployed: &mut DeployedResources) {
         let Self(context) = self;
         let reason = if context.state.is_plan {
             "its provisioner runs a command, which may change keys or permissions"
@@ -168,54 +168,54 @@ impl<'a> Reading<'a> {
         };
         for address in &context.state.commands {
             let definition = Definition { stack: context.stack, address: address.clone() };
-            inventory.report.skip(&definition, Skip::permissions(None, reason));
+            deployed.report.skip(&definition, Skip::permissions(None, reason));
         }
     }
 
     /// Adds a gap for each action and each resource of an unknown mode, and one if a reduced file lacks what Keyrum reads.
-    fn note_unread_input(&self, inventory: &mut Inventory) {
+    fn note_unread_input(&self, deployed: &mut DeployedResources) {
         let Self(context) = self;
         let at = |address: &String| Definition { stack: context.stack, address: address.clone() };
         for action in context.state.actions.iter().map(at) {
             let reason = "the plan invokes this action, which may change keys or permissions";
-            inventory.report.skip(&action, Skip::permissions(None, reason));
+            deployed.report.skip(&action, Skip::permissions(None, reason));
         }
 
         for resource in context.state.unknown_modes.iter().map(at) {
             let reason = "Keyrum does not know the mode of this resource, which may have keys or change permissions";
             for kind in [GapKind::Key, GapKind::Permissions] {
-                inventory.report.skip(&resource, Skip::gap(kind, reason));
+                deployed.report.skip(&resource, Skip::gap(kind, reason));
             }
         }
 
         if context.state.is_outdated {
             let reason =
                 "an earlier version of Keyrum, which read less, has reduced it; run `keyrum failover reduce` again";
-            inventory.report.skip_with_warning(&context.whole_file(), Skip::permissions(None, reason), reason);
+            deployed.report.skip_with_warning(&context.whole_file(), Skip::permissions(None, reason), reason);
         }
     }
 
     /// Adds a gap for each late policy document that could matter unseen, and one if policies are only predicted.
-    fn note_late_values(&self, inventory: &mut Inventory) {
+    fn note_late_values(&self, deployed: &mut DeployedResources) {
         let Self(context) = self;
         for (address, document) in &context.state.late_documents {
             if document.has_hidden_use && document.concerns_kms() && context.state.changes_role() {
                 let definition = Definition { stack: context.stack, address: address.clone() };
                 let reason = "the plan does not show who gets this policy";
-                inventory.report.skip(&definition, Skip::permissions(None, reason).late(UnknownValue::Policy));
+                deployed.report.skip(&definition, Skip::permissions(None, reason).late(UnknownValue::Policy));
             }
         }
 
         if context.state.may_hide_statements() {
             let skip = Skip::permissions(None, PREDICTED_POLICIES).caused_by(GapCause::KnownAfterApply);
-            inventory.report.skip(&context.whole_file(), skip);
+            deployed.report.skip(&context.whole_file(), skip);
         }
     }
 
     /// Notes everything that an earlier plan may have had as a gap, so that a command which accepts it keeps working.
-    fn note_possible_gaps(&self, inventory: &mut Inventory) {
+    fn note_possible_gaps(&self, deployed: &mut DeployedResources) {
         let Self(context) = self;
-        // The stack's record has the addresses of these.
+        // The inventory has the addresses of these.
         let is_recorded = |instance: &Instance| {
             !instance.is_new
                 && matches!(
@@ -228,29 +228,29 @@ impl<'a> Reading<'a> {
         };
         let instances = context.state.instances.iter().filter(|it| !is_recorded(it)).chain(&context.state.previous);
         for address in instances.map(|instance| &instance.address).chain(&context.state.possible_gaps) {
-            inventory.report.possible_gap(&Definition { stack: context.stack, address: address.clone() });
+            deployed.report.possible_gap(&Definition { stack: context.stack, address: address.clone() });
         }
-        inventory.report.possible_gap(&context.whole_file());
+        deployed.report.possible_gap(&context.whole_file());
     }
 
     /// Notes the policies that a state's roles may have lost. All files must have been collected.
-    pub(super) fn note_listed_policies(&self, inventory: &mut Inventory) {
+    pub(super) fn note_listed_policies(&self, deployed: &mut DeployedResources) {
         let Self(context) = self;
         for role in context.state.instances.iter().filter(|instance| instance.kind == Kind::Holder(HolderKind::Role)) {
-            context.note_listed_policies(role, inventory);
+            context.note_listed_policies(role, deployed);
         }
     }
 
     /// Adds the gaps of a resource that is not loaded, although it can have keys or permissions.
-    fn note_unread(&self, instance: &Instance, rule: Rule, inventory: &mut Inventory) {
+    fn note_unread(&self, instance: &Instance, rule: Rule, deployed: &mut DeployedResources) {
         let definition = self.0.definition(instance);
-        let service = self.endpoint_service(instance, inventory).map(str::to_owned);
+        let service = self.endpoint_service(instance, deployed).map(str::to_owned);
         let values = |name: &str| match &service {
             Some(service) if name == "service_name" => vec![PropertyValue::Known(service.clone())],
             _ => values_of(instance, name),
         };
         let Some(effect) = rule.effect(values) else {
-            return inventory.report.skip(&definition, Skip::harmless(Harmless::NotAboutKms));
+            return deployed.report.skip(&definition, Skip::harmless(Harmless::NotAboutKms));
         };
 
         // Once its text is known, the resource may turn out not to concern KMS.
@@ -266,7 +266,7 @@ impl<'a> Reading<'a> {
         let is_late = !matches!(rule, Rule::Always(_)) && texts.iter().any(|name| instance.is_unknown(name));
         let mut skip = |kind, effect: &str| {
             let skip = Skip::gap(kind, format!("Keyrum does not read this type of resource, which may {effect}"));
-            inventory.report.skip(&definition, skip.late_if(is_late, UnknownValue::Resource));
+            deployed.report.skip(&definition, skip.late_if(is_late, UnknownValue::Resource));
         };
         if effect == Effect::KeysAndPermissions {
             skip(GapKind::Key, "have keys; load an export of the account");
@@ -275,9 +275,9 @@ impl<'a> Reading<'a> {
     }
 
     /// Returns the service of the VPC endpoint that an `aws_vpc_endpoint_policy` names, if a file shows it.
-    fn endpoint_service<'s>(&'s self, policy: &Instance, inventory: &'s Inventory) -> Option<&'s str> {
+    fn endpoint_service<'s>(&'s self, policy: &Instance, deployed: &'s DeployedResources) -> Option<&'s str> {
         if let Some(id) = policy.text("vpc_endpoint_id") {
-            return inventory.endpoint_services.get(id).map(String::as_str);
+            return deployed.endpoint_services.get(id).map(String::as_str);
         }
         let link = policy.links.iter().find(|link| link.path == "vpc_endpoint_id")?;
         self.0.state.only_instance(&link.target)?.text("service_name")

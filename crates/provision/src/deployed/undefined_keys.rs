@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use keyrum_authz::{Element, RawPolicy, RawStatement, key_uses};
 use keyrum_control::failover::{GapCause, GapKind};
 
-use super::inventory::{Inventory, KeyPlace};
+use super::resources::{DeployedResources, KeyPlace};
 
 /// Adds a note for each such key, which names the first policy that allows it.
-pub(super) fn add_notes(inventory: &mut Inventory) {
-    let inline = inventory
+pub(super) fn add_notes(deployed: &mut DeployedResources) {
+    let inline = deployed
         .holders
         .values()
         .flat_map(|holder| holder.inline.values())
         .map(|policy| (&policy.definition, &policy.document));
-    let managed = inventory.policies.values().map(|policy| (&policy.definition, &policy.document));
+    let managed = deployed.policies.values().map(|policy| (&policy.definition, &policy.document));
 
     let mut undefined = BTreeMap::new();
     for (definition, document) in inline.chain(managed).filter(|(_, document)| document.contains(":key")) {
@@ -25,8 +25,8 @@ pub(super) fn add_notes(inventory: &mut Inventory) {
             let arn = place.arn();
             // An unreadable key is a gap already.
             let is_known =
-                inventory.keys.contains_key(&place) || inventory.is_exported(&arn) || inventory.report.may_have(&arn);
-            if !is_known && inventory.accounts.contains(&place.key.account) {
+                deployed.keys.contains_key(&place) || deployed.is_exported(&arn) || deployed.report.may_have(&arn);
+            if !is_known && deployed.accounts.contains(&place.key.account) {
                 undefined.entry(place).or_insert_with(|| definition.clone());
             }
         }
@@ -35,7 +35,7 @@ pub(super) fn add_notes(inventory: &mut Inventory) {
     for (place, definition) in undefined {
         let arn = place.arn();
         let reason = format!("it allows the use of {arn}, which no loaded file defines; load the state that has it");
-        inventory.report.skip_as(&arn, &definition, place.gap(GapKind::Key, reason).caused_by(GapCause::UndefinedKey));
+        deployed.report.skip_as(&arn, &definition, place.gap(GapKind::Key, reason).caused_by(GapCause::UndefinedKey));
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) enum AbsentStackError {
     MayOwnPolicy { resource: String, policy: String, stack: String },
 }
 
-/// An existing resource that both the earlier record and a loaded stack have.
+/// An existing resource that both the earlier inventory and a loaded stack have.
 pub(super) struct Redefinition<'s> {
     earlier: &'s StackResource,
     wanted: &'s StackResource,

@@ -52,7 +52,7 @@ impl Differences {
         }
     }
 
-    /// Returns whether a file has set a part. `template_parts` names those that the record of stacks knows.
+    /// Returns whether a file has set a part. `template_parts` names those that the inventory knows.
     pub(super) fn is_from_file(&self, part: &str, template_parts: &BTreeSet<String>) -> bool {
         template_parts.contains(part) || self.edits.contains(part)
     }

@@ -56,7 +56,7 @@ pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: Upda
     given.extend(description.key_lists.iter().filter(|list| list.is_traceable).map(|list| list.name.clone()));
 
     // A nested stack that its parent no longer has counts as given, and as empty.
-    let recorded = regions.recorded();
+    let recorded = regions.inventory();
     let companions = recorded.iter().flat_map(|entry| Provenance::of(entry).companions);
     given.extend(companions.filter(|companion| is_removed(companion, catalog)));
 

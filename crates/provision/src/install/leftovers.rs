@@ -45,7 +45,7 @@ pub(super) fn plan(
     let noun = catalog.noun();
     let mut removals = Removals::default();
 
-    // Decide from a copy of the record, so that an alias still finds its key after the key's entry is removed.
+    // Decide from a copy of the inventory, so that an alias still finds its key after the key's entry is removed.
     let recorded = stacks.clone();
     let mut leftovers: Vec<_> = recorded
         .iter()

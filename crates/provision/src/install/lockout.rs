@@ -34,7 +34,7 @@ pub(crate) async fn check_removals(
     let baseline = edits::read(description, &regions, UpdateScope::Edits);
     arns.retain(|arn| baseline.edits(arn).has(KEY_POLICY));
     let mut query = ManagerQuery { removed: Vec::new(), exempt_keys: arns };
-    for entry in regions.recorded().iter().filter(|entry| !entry.is_retained) {
+    for entry in regions.inventory().iter().filter(|entry| !entry.is_retained) {
         let resource = CanonicalName::of_arn(&entry.arn);
         if let Some(Existing::Identity(identity)) = regions.find(&entry.arn)
             && baseline.is_undefined(resource.as_str())

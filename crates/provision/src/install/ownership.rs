@@ -1,11 +1,11 @@
 //! Works out which resources belong to which stack.
 //!
-//! The inputs are today's templates and the *record* that an earlier launch stored in every Region. The result is the
-//! new record, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy.
+//! The inputs are today's templates and the *inventory* that an earlier launch stored in every Region. The result is
+//! the new inventory, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy.
 //!
-//! Suppose that an edit removes a key's tag `team`, and a role. [`wanted_entries`] then has neither. [`new_record`]
-//! adds both from the earlier record: the tag as a part of the key, and the role as a *leftover*. An *update* removes
-//! both.
+//! Suppose that an edit removes a key's tag `team`, and a role. [`wanted_entries`] then has neither. [`new_inventory`]
+//! adds both from the earlier inventory: the tag as a part of the key, and the role as a *leftover*. An *update*
+//! removes both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,7 +78,7 @@ fn companions_in(catalog: &Catalog, accounts: [Option<AccountId>; 2]) -> BTreeSe
     stacks.map(companion_of).filter(|companion| !is_unread(companion, catalog)).collect()
 }
 
-/// The entries of a record's identities, by name.
+/// The entries of an inventory's identities, by name.
 pub(super) struct IdentityEntries<'s>(BTreeMap<CanonicalName, &'s StackResource>);
 
 impl<'s> IdentityEntries<'s> {
@@ -93,21 +93,22 @@ impl<'s> IdentityEntries<'s> {
     }
 }
 
-/// Returns the new record: the `wanted` entries, and the leftovers that still exist. An entry's provenance is the union
-/// of today's and that in the `earlier` record, so that an update can still remove a part that a template has dropped.
+/// Returns the new inventory: the `wanted` entries, and the leftovers that still exist. An entry's provenance is the
+/// union of today's and that in the `earlier` record, so that an update can still remove a part that a template has
+/// dropped.
 ///
 /// `wanted` comes from [`wanted_entries`], but with the ARNs that the resources have now, as in `earlier`.
-pub(super) fn new_record(
+pub(super) fn new_inventory(
     regions: &Regions<'_>,
     wanted: &Stacks,
     earlier: &Stacks,
     description: &Description,
 ) -> Stacks {
     // Start with today's provenance. Below, `added_to` returns a wanted entry with the union of its own provenance and
-    // another, and `insert` replaces the record's entry for that ARN with the result.
-    let mut record = wanted.clone();
+    // another, and `insert` replaces the inventory's entry for that ARN with the result.
+    let mut inventory = wanted.clone();
 
-    // A resource can exist without being in the earlier record, such as a replica that was created through the API
+    // A resource can exist without being in the earlier inventory, such as a replica that was created through the API
     // before a template defined it. The origin of its tags and policies is unknown, so count all as a template's. An
     // update then removes those that today's template lacks, even if they were set through the API.
     for new in wanted.iter().filter(|new| earlier.get(&new.arn).is_none()) {
@@ -116,11 +117,11 @@ pub(super) fn new_record(
             Some(Existing::Identity(identity)) => parts_of(identity),
             Some(Existing::Alias(..)) | None => continue,
         };
-        record.insert(Provenance { parts, ..Provenance::default() }.added_to(new.clone()));
+        inventory.insert(Provenance { parts, ..Provenance::default() }.added_to(new.clone()));
     }
 
-    // Carry over what still matters from the earlier record. An identity that has moved to another partition has a new
-    // ARN, so the loop above took it for unrecorded. Its recorded provenance replaces that guess here.
+    // Carry over what still matters from the earlier inventory. An identity that has moved to another partition has a
+    // new ARN, so the loop above took it for unrecorded. Its recorded provenance replaces that guess here.
     let defined = defined_names(description);
     let wanted_identities = IdentityEntries::of(wanted);
     for old in earlier.iter() {
@@ -139,24 +140,24 @@ pub(super) fn new_record(
 
         match fate {
             Fate::Continues(new) => {
-                record.insert(Provenance::of(old).added_to(new.clone()));
+                inventory.insert(Provenance::of(old).added_to(new.clone()));
             }
             Fate::Leftover => {
-                record.insert(StackResource { is_leftover: true, ..old.clone() });
+                inventory.insert(StackResource { is_leftover: true, ..old.clone() });
             }
             Fate::Forgotten => {}
         }
     }
-    record
+    inventory
 }
 
-/// What becomes of a resource of the earlier record.
+/// What becomes of a resource of the earlier inventory.
 enum Fate<'s> {
     /// A stack still defines it, as this resource, or leaves open whether it does.
     Continues(&'s StackResource),
     /// It exists, but nothing defines it.
     Leftover,
-    /// It leaves the record, because it no longer exists, or because something other than a stack defines it now.
+    /// It leaves the inventory, because it no longer exists, or because something other than a stack defines it now.
     Forgotten,
 }
 

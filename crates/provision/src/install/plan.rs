@@ -74,11 +74,12 @@ struct Planner<'d, 'a> {
 }
 
 impl<'d> Plan<'d> {
-    /// Adds the differences to `notice`, and returns the changes. Takes the leftovers that it removes out of `record`.
+    /// Adds the differences to `notice`, and returns the changes. Takes the leftovers that it removes out of
+    /// `inventory`.
     pub(super) fn new(
         description: &'d Description,
         regions: &Regions<'_>,
-        record: &mut Stacks,
+        inventory: &mut Stacks,
         baseline: &mut Baseline,
         replacements: &mut Replacements,
         notice: &mut Notice,
@@ -91,14 +92,14 @@ impl<'d> Plan<'d> {
         let mut planner =
             Planner { description, regions, baseline, replacements, notice, changed: Vec::new(), identities, now };
 
-        let (mut identities, identities_created) = planner.plan_identities(record)?;
+        let (mut identities, identities_created) = planner.plan_identities(inventory)?;
         let catalog = &description.catalog;
         let mut removals =
-            leftovers::plan(regions, catalog, record, planner.baseline, planner.notice, &mut planner.identities);
+            leftovers::plan(regions, catalog, inventory, planner.baseline, planner.notice, &mut planner.identities);
         identities.append(&mut removals.identities);
         let identity_entries = into_entries(identities);
 
-        let mut keys = planner.plan_keys(record, &removals)?;
+        let mut keys = planner.plan_keys(inventory, &removals)?;
         let is_update = !planner.notice.resolved.is_empty();
         let suspension = Suspension::take_from(&mut keys, identity_entries.len());
         keys.retain(KeyStep::has_changes);
@@ -140,10 +141,10 @@ impl<'d> Planner<'d, '_> {
     }
 
     /// Returns the changes to the files' identities, and how many of them are creations.
-    fn plan_identities(&mut self, record: &Stacks) -> Result<(Vec<IdentityChange>, usize), SeedFileError> {
+    fn plan_identities(&mut self, inventory: &Stacks) -> Result<(Vec<IdentityChange>, usize), SeedFileError> {
         let description = self.description;
         let ids = ChangedIds::find(&self.identities, &description.identities);
-        let entries = IdentityEntries::of(record);
+        let entries = IdentityEntries::of(inventory);
         let unknown = UnknownParts::of(&description.catalog);
         let mut changes = Vec::new();
         let mut created = 0;
@@ -162,7 +163,7 @@ impl<'d> Planner<'d, '_> {
                     self.update_identity(&existing.identity, wanted, &stack_parts, &mut differences)
                 }
             };
-            // The notice names an identity by its entry in the record, if it has one.
+            // The notice names an identity by its entry in the inventory, if it has one.
             self.report(resource.as_str(), &entry.map_or_else(|| identity.name().to_string(), label), differences);
 
             if let Some(change) = change {
@@ -239,7 +240,7 @@ impl<'d> Planner<'d, '_> {
     }
 
     /// Returns the changes to the files' keys and aliases. `creation` has created the keys, unless that was impossible.
-    fn plan_keys(&mut self, record: &Stacks, removals: &Removals) -> Result<Vec<KeyStep<'d>>, SeedFileError> {
+    fn plan_keys(&mut self, inventory: &Stacks, removals: &Removals) -> Result<Vec<KeyStep<'d>>, SeedFileError> {
         let description = self.description;
         let regions = self.regions;
         let ids = ChangedIds::find(&self.identities, &description.identities);
@@ -274,8 +275,8 @@ impl<'d> Planner<'d, '_> {
 
             let is_unfinished = comparison.is_unfinished();
             let may_change = self.baseline.scope() != UpdateScope::Nothing && wanted_key.source != KeySource::Assumed;
-            let KeyUpdate { cancels_deletion, mut settings, .. } = self.compare_key(&comparison, record, removals);
-            self.compare_aliases(&comparison, record, &mut settings);
+            let KeyUpdate { cancels_deletion, mut settings, .. } = self.compare_key(&comparison, inventory, removals);
+            self.compare_aliases(&comparison, inventory, &mut settings);
 
             let loses_alias = comparison.other_aliases().any(|alias| {
                 let arn = alias_arn(region, key.account, alias);
@@ -311,7 +312,7 @@ impl<'d> Planner<'d, '_> {
         Ok(steps)
     }
 
-    /// Handles a key that is not in its Region. `record` reports one that a stack could not create.
+    /// Handles a key that is not in its Region. `inventory` reports one that a stack could not create.
     fn note_missing_key(&mut self, wanted_key: &WantedKey) -> Result<(), SeedFileError> {
         let WantedKey { at, region, key, .. } = wanted_key;
         // If a multi-Region key's `roster`, its list of Regions, includes this one, the replica is still on its way.
@@ -335,11 +336,11 @@ impl<'d> Planner<'d, '_> {
     }
 
     /// Reports the differences of a key, and returns the changes that this start makes to it.
-    fn compare_key(&mut self, comparison: &Comparison<'_>, record: &Stacks, removals: &Removals) -> KeyUpdate {
+    fn compare_key(&mut self, comparison: &Comparison<'_>, inventory: &Stacks, removals: &Removals) -> KeyUpdate {
         let WantedKey { region, key, source, .. } = comparison.wanted_key;
         let catalog = &self.description.catalog;
         let arn = key_arn(region, key.account, key.id);
-        let entry = record.get(&arn);
+        let entry = inventory.get(&arn);
         let stack_parts = entry.map_or_default(Provenance::of).parts;
 
         // The settings of an unfinished key do not count as differences.
@@ -361,7 +362,8 @@ impl<'d> Planner<'d, '_> {
             let aliases = comparison.other_aliases().filter(is_foreign);
             differences.remarks.extend(aliases.map(|alias| format!("{alias} is not in the file")));
 
-            // No record shows what a list had before its baseline, so anything further may have been removed from it.
+            // No inventory shows what a list had before its baseline, so anything further may have been removed from
+            // it.
             if !self.baseline.explains_differences(&arn) {
                 let replicas =
                     self.further_replicas(comparison).map(|it| format!("its replica in {it} is not in the file"));
@@ -389,7 +391,7 @@ impl<'d> Planner<'d, '_> {
     }
 
     /// Reports the differences of a key's aliases, and adds those that this start creates or moves to `settings`.
-    fn compare_aliases(&mut self, comparison: &Comparison<'_>, record: &Stacks, settings: &mut SeedKeySettings) {
+    fn compare_aliases(&mut self, comparison: &Comparison<'_>, inventory: &Stacks, settings: &mut SeedKeySettings) {
         let WantedKey { at, region, key, .. } = comparison.wanted_key;
         for (alias, target) in comparison.differing_aliases() {
             // Every start creates a missing alias.
@@ -417,7 +419,7 @@ impl<'d> Planner<'d, '_> {
             }
             self.report(
                 &arn,
-                &record.get(&arn).map_or_else(|| format!("{at}: {alias} in {region}"), label),
+                &inventory.get(&arn).map_or_else(|| format!("{at}: {alias} in {region}"), label),
                 differences,
             );
         }

@@ -95,7 +95,7 @@ pub(super) fn is_unread(companion: &str, catalog: &Catalog) -> bool {
     })
 }
 
-/// What the record knows about the origin of one resource's contents.
+/// What the inventory knows about the origin of one resource's contents.
 ///
 /// The stored format has one set for all fields, [`StackResource::parts`].
 #[derive(Default)]
@@ -109,7 +109,7 @@ pub(super) struct Provenance {
 }
 
 impl Provenance {
-    /// Reads the provenance in an entry of the record.
+    /// Reads the provenance in an entry of the inventory.
     pub(super) fn of(entry: &StackResource) -> Self {
         let mut provenance = Self::default();
         for name in &entry.parts {

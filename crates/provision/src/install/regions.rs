@@ -83,8 +83,8 @@ impl<'a> Regions<'a> {
         // An identity belongs to a stack if its unique ID was generated for one, or is recorded as that in AWS.
         let home = self.home_state();
         let recorded_ids = BTreeSet::from_iter(home.stacks().iter().flat_map(|entry| Provenance::of(entry).unique_ids));
-        let identities = home.identities().filter_map(|record| {
-            let identity = &record.identity;
+        let identities = home.identities().filter_map(|stored| {
+            let identity = &stored.identity;
             let is_of_stack = has_generated_id(identity) || recorded_ids.contains(id_of(identity)?);
             is_of_stack.then(|| (CanonicalName::of_identity(identity), identity.clone()))
         });
@@ -139,9 +139,9 @@ impl<'a> Regions<'a> {
         Vec::from_iter(stacks.iter().map(actual)).into()
     }
 
-    /// Returns the resources in any Region's record. The records differ only if a Region is new or a start was
+    /// Returns the resources in any Region's inventory. The inventories differ only if a Region is new or a start was
     /// interrupted.
-    pub(super) fn recorded(&self) -> Stacks {
+    pub(super) fn inventory(&self) -> Stacks {
         // The home Region comes last, so that its entry for an ARN replaces the others.
         let states = self.states.values().map(Arc::as_ref).chain([self.home_state()]);
         let entries = states.flat_map(|state| state.stacks().iter());
@@ -149,8 +149,8 @@ impl<'a> Regions<'a> {
         self.with_actual_arns(&resources.into())
     }
 
-    /// Makes `stacks` the record of every Region.
-    pub(super) async fn record(&self, stacks: &Stacks) -> Result<(), String> {
+    /// Makes `stacks` the inventory of every Region.
+    pub(super) async fn store_inventory(&self, stacks: &Stacks) -> Result<(), String> {
         for node in self.nodes.values() {
             node.record_stacks(stacks).await.map_err(|error| error.to_string())?;
         }

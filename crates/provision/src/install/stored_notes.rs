@@ -1,4 +1,4 @@
-//! Decides which of the loaders' *notes* for the failover check the record holds.
+//! Decides which of the loaders' *notes* for the failover check the inventory holds.
 //!
 //! The check examines the cluster, but the notes come from the files. Whenever the two can differ, a *gap* keeps the check
 //! from passing what it has not seen:
@@ -38,7 +38,7 @@ pub(super) struct StoredNotes {
 }
 
 impl StoredNotes {
-    /// Sorts the entries of the old record that hold notes.
+    /// Sorts the entries of the old inventory that hold notes.
     pub(super) fn new(entries: Vec<StackResource>, catalog: &Catalog) -> Self {
         let mut notes = Self::default();
         let (earlier, today) = (Stacks::from(entries), Stacks::from(catalog.role_entries.clone()));

@@ -1,11 +1,11 @@
 //! Works out which CloudFormation stack each resource belongs to, for data that Keyrum 1.4 wrote. Later versions store
-//! that in the *record of stacks*, which `--update-stacks` needs to find what a template no longer defines.
+//! that in the *inventory*, which `--update-stacks` needs to find what a template no longer defines.
 //!
 //! Suppose that version 1.4 loaded a template with the keys `A` and `B`, and that today's template has only `A`. The
 //! event history shows that one *start*, a launch of a node, created both. Each start loaded one template, so `B`
 //! belongs to the same stack as `A`, and `--update-stacks` may disable it. A resource without such a link gets no
-//! stack, and is therefore never removed. `install` calls [`find`] if the record is missing, or a resource in it has no
-//! stack.
+//! stack, and is therefore never removed. `install` calls [`find`] if the inventory is missing, or a resource in it has
+//! no stack.
 //!
 //! Templates are one format of *seed file*, a file of resources to create at a start. Two marks show that a template
 //! created a resource under version 1.4: an identity has no creation date, and a key's policy was set without an API
@@ -177,8 +177,8 @@ pub(super) async fn find(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stac
 
     // An identity's unique ID is a hash of its stack and its ARN, so it shows which loaded stack created the identity.
     let home = regions.home_state();
-    for record in home.identities() {
-        let identity = &record.identity;
+    for stored in home.identities() {
+        let identity = &stored.identity;
         if let Some(id) = undated_id(identity)
             && let Some(arn) = arn_if_from_template(identity, home.region().partition())
         {

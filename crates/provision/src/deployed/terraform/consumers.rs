@@ -10,7 +10,7 @@ use keyrum_types::{AccountId, Region, account_id_of, region_of};
 use super::context::{Context, only};
 use super::instance::{Instance, Kind};
 use crate::consumers::{self, Referent, Resource, Scan, Unknowns};
-use crate::deployed::inventory::{Inventory, KeyPlace};
+use crate::deployed::resources::{DeployedResources, KeyPlace};
 use crate::holders::HolderKind;
 
 /// The attributes of a new bucket, secret, table, database or group that identify it. The empty one stands for an attribute
@@ -29,37 +29,37 @@ const IDENTIFIERS: [&str; 9] = [
 
 impl Context<'_> {
     /// Adds a note for each consumer.
-    pub(super) fn note_consumers(&self, inventory: &mut Inventory) {
+    pub(super) fn note_consumers(&self, deployed: &mut DeployedResources) {
         let embedding = self.state.instances.iter().filter(|instance| !instance.scan.is_empty());
         let instances = Vec::from_iter(self.state.consumers.iter().chain(embedding));
-        let mut consumers = self.read_consumers(&instances, inventory);
+        let mut consumers = self.read_consumers(&instances, deployed);
 
-        let removed = self.read_consumers(&Vec::from_iter(&self.state.removed_parts), inventory);
+        let removed = self.read_consumers(&Vec::from_iter(&self.state.removed_parts), deployed);
         retract(&mut consumers, &removed);
         self.infer_accounts_of_buckets(&mut consumers, &instances);
-        self.forget_keys_of_other_regions(&mut consumers, inventory);
+        self.forget_keys_of_other_regions(&mut consumers, deployed);
         self.recognize_managed_keys(&mut consumers);
 
         for (index, consumer) in consumers {
-            inventory.report.note(&self.definition(instances[index]), Note::Consumer(Box::new(consumer)));
+            deployed.report.note(&self.definition(instances[index]), Note::Consumer(Box::new(consumer)));
         }
     }
 
-    fn read_consumers(&self, instances: &[&Instance], inventory: &Inventory) -> Vec<(usize, Consumer)> {
-        let source = inventory.report.position(&self.whole_file()).to_source();
+    fn read_consumers(&self, instances: &[&Instance], deployed: &DeployedResources) -> Vec<(usize, Consumer)> {
+        let source = deployed.report.position(&self.whole_file()).to_source();
         let in_arns = self.accounts_of_consumers();
         let resources = Vec::from_iter(instances.iter().map(|instance| Resource {
             address: &instance.address,
             resource_type: &instance.resource_type,
             source: source.clone(),
             partition: self.partition,
-            account: self.account_of_consumer(instance, &in_arns, inventory).unwrap_or(self.target.account),
+            account: self.account_of_consumer(instance, &in_arns, deployed).unwrap_or(self.target.account),
             region: self.region(instance),
             arn: instance.text("arn"),
             reference: None,
             hash: self.target.hash(&instance.address),
             values: &instance.fields,
-            scan: self.resolve_scan(&instance.scan, inventory),
+            scan: self.resolve_scan(&instance.scan, deployed),
         }));
 
         // The plan knows the name of an existing resource, so a value that is unknown although it refers to one is another.
@@ -69,9 +69,9 @@ impl Context<'_> {
             let (targets, attribute) = self.state.referred_to_by(reference);
             let target = only(targets)?;
             match wanted {
-                Referent::Key => self.planned_key_name(target, attribute, inventory),
+                Referent::Key => self.planned_key_name(target, attribute, deployed),
                 Referent::Role if target.kind == Kind::Holder(HolderKind::Role) && target.is_new => {
-                    self.iam_arn(target, "role", inventory).filter(|_| matches!(attribute, "" | "arn"))
+                    self.iam_arn(target, "role", deployed).filter(|_| matches!(attribute, "" | "arn"))
                 }
                 _ => match referents.get(target.address.as_str())? {
                     (referent, text) if *referent == wanted && IDENTIFIERS.contains(&attribute) => Some(text.clone()),
@@ -85,15 +85,15 @@ impl Context<'_> {
     }
 
     /// Returns the value that an attribute of a new key or alias will have. Without an attribute, that is its ARN.
-    fn planned_key_name(&self, target: &Instance, attribute: &str, inventory: &Inventory) -> Option<String> {
+    fn planned_key_name(&self, target: &Instance, attribute: &str, deployed: &DeployedResources) -> Option<String> {
         if !target.is_new {
             return None;
         }
         match (target.kind, attribute) {
-            (Kind::Key { .. }, "id" | "key_id") => Some(self.loaded_place(target, inventory)?.key.id.to_string()),
+            (Kind::Key { .. }, "id" | "key_id") => Some(self.loaded_place(target, deployed)?.key.id.to_string()),
             (Kind::Alias, "id") => target.text("name").map(str::to_owned),
             (Kind::Alias, "target_key_id") => target.text(attribute).map(str::to_owned),
-            (_, "" | "arn") => self.key_arn_of(target, inventory),
+            (_, "" | "arn") => self.key_arn_of(target, deployed),
             _ => None,
         }
     }
@@ -129,11 +129,11 @@ impl Context<'_> {
 
     /// Makes the key of an end unknown if it refers to a new multi-Region key of another Region. A plan shows no functions,
     /// and `replace(aws_kms_key.a.arn, "us-east-1", "eu-west-1")` gives the ARN of a replica.
-    fn forget_keys_of_other_regions(&self, consumers: &mut [(usize, Consumer)], inventory: &Inventory) {
+    fn forget_keys_of_other_regions(&self, consumers: &mut [(usize, Consumer)], deployed: &DeployedResources) {
         let new = self.state.instances.iter().filter(|it| it.is_new && matches!(it.kind, Kind::Key { .. }));
-        let places = Vec::from_iter(new.filter_map(|key| self.loaded_place(key, inventory)));
+        let places = Vec::from_iter(new.filter_map(|key| self.loaded_place(key, deployed)));
         let mut regions = BTreeMap::<_, BTreeSet<_>>::new();
-        for place in inventory.keys.keys().chain(&places) {
+        for place in deployed.keys.keys().chain(&places) {
             regions.entry(place.key).or_default().insert(&place.region);
         }
         let new = BTreeSet::from_iter(&places);
@@ -161,12 +161,12 @@ impl Context<'_> {
     }
 
     /// Returns the ARN of a key, an alias or the data source of a key.
-    fn key_arn_of(&self, target: &Instance, inventory: &Inventory) -> Option<String> {
+    fn key_arn_of(&self, target: &Instance, deployed: &DeployedResources) -> Option<String> {
         match target.kind {
-            Kind::Key { .. } => Some(self.loaded_place(target, inventory)?.arn()),
+            Kind::Key { .. } => Some(self.loaded_place(target, deployed)?.arn()),
             Kind::Alias | Kind::Data if let Some(arn) = target.text("arn") => Some(arn.to_owned()),
             Kind::Alias => {
-                let (region, account) = (self.region(target)?, self.account(target, inventory)?);
+                let (region, account) = (self.region(target)?, self.account(target, deployed)?);
                 Some(format!("arn:{}:kms:{region}:{account}:{}", self.partition, target.text("name")?))
             }
             _ => None,
@@ -174,13 +174,13 @@ impl Context<'_> {
     }
 
     /// Returns a scan with a mention in place of each reference. A computed index may select any instance.
-    fn resolve_scan(&self, scan: &Scan, inventory: &Inventory) -> Scan {
+    fn resolve_scan(&self, scan: &Scan, deployed: &DeployedResources) -> Scan {
         let mut resolved = scan.clone();
         for reference in std::mem::take(&mut resolved.references) {
             let (targets, _) = self.state.referred_to_by(&reference);
             resolved.has_unknown_key |= targets.is_empty() && reference.contains("data.");
             for target in targets {
-                match self.key_arn_of(target, inventory) {
+                match self.key_arn_of(target, deployed) {
                     Some(arn) => resolved.add_text(&arn),
                     None => resolved.has_unknown_key = true,
                 }
@@ -204,11 +204,11 @@ impl Context<'_> {
         &self,
         instance: &Instance,
         in_arns: &BTreeMap<Option<&str>, BTreeSet<AccountId>>,
-        inventory: &Inventory,
+        deployed: &DeployedResources,
     ) -> Option<AccountId> {
         let own = instance.text("arn").and_then(account_id_of);
         let of_provider = || only(in_arns.get(&instance.provider.as_deref())?).copied();
-        own.or_else(of_provider).or_else(|| self.account(instance, inventory))
+        own.or_else(of_provider).or_else(|| self.account(instance, deployed))
     }
 
     /// Gives each bucket whose file shows no account, or several, the one that its settings show: that of its replication role, or

@@ -9,8 +9,8 @@ use keyrum_types::{AccountId, Region, account_id_of, partition_of, region_of};
 use super::document::State;
 use super::instance::{Instance, Kind};
 use super::outlook::Outlook;
-use crate::deployed::inventory::{Inventory, is_same_policy};
 use crate::deployed::report::Definition;
+use crate::deployed::resources::{DeployedResources, is_same_policy};
 use crate::target::Target;
 use crate::unread::Rule;
 
@@ -91,11 +91,11 @@ impl<'a> Context<'a> {
         &self,
         instance: &Instance,
         subject: String,
-        inventory: &mut Inventory,
+        deployed: &mut DeployedResources,
     ) -> Option<String> {
         let policy = instance.text("policy")?;
         let claim = (instance.address.clone(), policy.to_owned());
-        let (rival, other) = inventory.policy_claims.insert((self.state.is_plan, subject), claim)?;
+        let (rival, other) = deployed.policy_claims.insert((self.state.is_plan, subject), claim)?;
 
         (!is_same_policy(policy, &other))
             .then(|| format!("{rival} sets the same policy to something else, and either may be in effect"))
@@ -117,14 +117,14 @@ impl<'a> Context<'a> {
 
     /// Returns a resource's account. If its file shows none, that is the one of `--account`, or else of the other files.
     /// Returns `None` if there are several.
-    pub(super) fn account(&self, instance: &Instance, inventory: &Inventory) -> Option<AccountId> {
+    pub(super) fn account(&self, instance: &Instance, deployed: &DeployedResources) -> Option<AccountId> {
         let possible = self.possible_accounts(instance);
         if !possible.is_empty() {
             only(possible).copied()
-        } else if self.target.account != default_account() || inventory.accounts.is_empty() {
+        } else if self.target.account != default_account() || deployed.accounts.is_empty() {
             Some(self.target.account)
         } else {
-            only(&inventory.accounts).copied()
+            only(&deployed.accounts).copied()
         }
     }
 

@@ -1,4 +1,4 @@
-//! Reads the `aws_kms_grant` resources of a Terraform state or plan into an inventory.
+//! Reads the `aws_kms_grant` resources of a Terraform state or plan into `resources`.
 //!
 //! The account that has created a grant is its *issuer*. A grantee in that account needs no identity policy. No attribute
 //! names the issuer, so it follows from the resource's provider, and from who may call CreateGrant.
@@ -14,7 +14,7 @@ use keyrum_types::{AccountId, GrantId, GrantOperation, account_id_of, hex};
 use super::context::{Context, only};
 use super::instance::{Instance, text_map};
 use super::kms::unknown_value;
-use crate::deployed::inventory::{Inventory, Key, KeyPlace, grant_id, grant_principal};
+use crate::deployed::resources::{DeployedResources, Key, KeyPlace, grant_id, grant_principal};
 use crate::skip::{Kept, Part};
 
 /// The attributes of the block `constraints`.
@@ -26,10 +26,10 @@ impl Context<'_> {
     }
 
     /// Adds a grant, with the key's account as its issuer until [`find_issuer`](Self::find_issuer).
-    pub(super) fn add_grant(&self, instance: &Instance, inventory: &mut Inventory) {
+    pub(super) fn add_grant(&self, instance: &Instance, deployed: &mut DeployedResources) {
         let id = self.grant_id(instance);
         let part = Part::Grant(Some(hex(&id.0)));
-        let Some(place) = self.find_key(instance, instance.text("key_id"), Some(&part), inventory) else {
+        let Some(place) = self.find_key(instance, instance.text("key_id"), Some(&part), deployed) else {
             return;
         };
 
@@ -38,11 +38,11 @@ impl Context<'_> {
         let Some(grantee) = instance.text("grantee_principal").filter(|_| is_known) else {
             let skip = place.gap(GapKind::KeySettings, "the plan does not know its grantee, operations or constraints");
             let skip = skip.late_if(self.state.is_plan, unknown_value(instance));
-            return inventory.report.skip(&definition, skip.keeping([Kept::Part(place.arn(), part)]));
+            return deployed.report.skip(&definition, skip.keeping([Kept::Part(place.arn(), part)]));
         };
         let blocks = instance.items("constraints");
         for block in blocks {
-            inventory.note_other_constraints(&definition, &place, block, &CONSTRAINTS);
+            deployed.note_other_constraints(&definition, &place, block, &CONSTRAINTS);
         }
 
         let context = |name: &str| blocks.iter().map(|block| text_map(&block[name])).find(|pairs| !pairs.is_empty());
@@ -59,22 +59,21 @@ impl Context<'_> {
                 source_arn: source_arn.map(str::to_owned),
             },
         };
-        if let Some(key) = inventory.keys.get_mut(&place) {
+        if let Some(key) = deployed.keys.get_mut(&place) {
             // An export shows the real issuer.
             let issuer = key.grants.get(&id).map_or(place.key.account, |exported| exported.issuer);
             key.grants.insert(id, SeededGrant { id, issuer, terms });
-            inventory.report.give_grant(&self.definition(instance), place.arn(), id);
+            deployed.report.give_grant(&self.definition(instance), place.arn(), id);
         }
     }
 
     /// Sets the issuer of a grant that another account has created. The key's policy and grants must be complete.
-    pub(super) fn find_issuer(&self, instance: &Instance, inventory: &mut Inventory) {
+    pub(super) fn find_issuer(&self, instance: &Instance, deployed: &mut DeployedResources) {
         // Only the key's own account can name it by its ID.
         let Some(place) = instance.text("key_id").and_then(KeyPlace::parse) else { return };
         let (id, owner) = (self.grant_id(instance), place.key.account);
-        let is_exported = inventory.is_exported(&place.arn()) && !instance.is_new;
-        let Some(key) = inventory.keys.get_mut(&place).filter(|key| key.grants.contains_key(&id) && !is_exported)
-        else {
+        let is_exported = deployed.is_exported(&place.arn()) && !instance.is_new;
+        let Some(key) = deployed.keys.get_mut(&place).filter(|key| key.grants.contains_key(&id) && !is_exported) else {
             return;
         };
 
@@ -92,7 +91,7 @@ impl Context<'_> {
                 "its file does not show whether account {grantee} has created it, so that its grantee needs no identity \
                  policy; load the raw state of a module that has the data source aws_caller_identity"
             );
-            inventory.report.skip(&self.definition(instance), place.gap(GapKind::KeySettings, reason));
+            deployed.report.skip(&self.definition(instance), place.gap(GapKind::KeySettings, reason));
         }
     }
 }

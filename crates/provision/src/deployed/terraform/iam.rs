@@ -1,4 +1,4 @@
-//! Reads the IAM resources of a Terraform state or plan into an inventory.
+//! Reads the IAM resources of a Terraform state or plan into `resources`.
 //!
 //! A role lists its policies in `inline_policy` and `managed_policy_arns`, and resources of their own give it more. The
 //! two lists are as old as the role's last refresh, so a resource of its own takes precedence. A *holder* is a role, user
@@ -10,15 +10,15 @@ use serde_json::json;
 
 use super::context::{Context, only};
 use super::instance::{Instance, Kind};
-use crate::deployed::inventory::{Entity, Held, Holder, Inventory, ManagedPolicy, SummarizedGap};
 use crate::deployed::repair::policy_concerns_kms;
 use crate::deployed::report::Definition;
+use crate::deployed::resources::{DeployedResources, Entity, Held, Holder, ManagedPolicy, SummarizedGap};
 use crate::holders::{HolderKind, HolderName, InlinePolicy};
 use crate::skip::{Harmless, Kept, Part, Skip};
 
 impl Context<'_> {
     /// Returns the ARN that a holder or managed policy has or will have. `word` is its type in the ARN.
-    pub(super) fn iam_arn(&self, instance: &Instance, word: &str, inventory: &Inventory) -> Option<String> {
+    pub(super) fn iam_arn(&self, instance: &Instance, word: &str, deployed: &DeployedResources) -> Option<String> {
         if let Some(arn) = instance.text("arn") {
             return Some(arn.to_owned());
         }
@@ -27,30 +27,30 @@ impl Context<'_> {
         }
 
         let path = instance.text("path").unwrap_or("/");
-        let account = self.account(instance, inventory)?;
+        let account = self.account(instance, deployed)?;
         Some(format!("arn:{}:iam::{account}:{word}{path}{}", self.partition, instance.text("name")?))
     }
 
     /// Notes that the account in an identity's ARN is a guess, if the resource's file shows none and its policy can matter.
-    fn note_guessed_account(&self, instance: &Instance, arn: &str, inventory: &mut Inventory) {
+    fn note_guessed_account(&self, instance: &Instance, arn: &str, deployed: &mut DeployedResources) {
         if self.possible_accounts(instance).is_empty() && instance.text("policy").is_none_or(policy_concerns_kms) {
             let reason = format!(
                 "its file shows no account, so {arn} was assumed, but the key admits another account; add the data \
                  source aws_caller_identity to its module"
             );
             let skip = Skip::permissions(Some(arn), reason).caused_by(GapCause::GuessedAccount);
-            inventory.report.skip(&self.definition(instance), skip);
+            deployed.report.skip(&self.definition(instance), skip);
         }
     }
 
-    pub(super) fn define_holder(&self, instance: &Instance, kind: HolderKind, inventory: &mut Inventory) {
+    pub(super) fn define_holder(&self, instance: &Instance, kind: HolderKind, deployed: &mut DeployedResources) {
         let definition = self.definition(instance);
-        let Some(arn) = self.iam_arn(instance, kind.word(), inventory) else {
+        let Some(arn) = self.iam_arn(instance, kind.word(), deployed) else {
             let reason = "it is not loaded, because the plan does not know its name or account";
             let skip = Skip::permissions(None, reason).late_if(instance.is_new, UnknownValue::Attachment);
-            return inventory.report.skip(&definition, skip);
+            return deployed.report.skip(&definition, skip);
         };
-        self.note_guessed_account(instance, &arn, inventory);
+        self.note_guessed_account(instance, &arn, deployed);
         for (name, value, parts) in [
             ("inline_policy", UnknownValue::Policy, unknown_inline_policies(instance)),
             ("managed_policy_arns", UnknownValue::Attachment, vec![Part::AttachedPolicy(None)]),
@@ -59,7 +59,7 @@ impl Context<'_> {
         ] {
             if instance.is_unknown(name) {
                 let skip = Skip::permissions(Some(&arn), format!("the plan does not know its `{name}`")).late(value);
-                inventory
+                deployed
                     .report
                     .skip(&definition, skip.keeping(parts.into_iter().map(|part| Kept::Part(arn.clone(), part))));
             }
@@ -77,7 +77,7 @@ impl Context<'_> {
             session_seconds_max: instance.get("max_session_duration").as_u64().and_then(|it| it.try_into().ok()),
             ..Entity::new(definition.clone(), &arn)
         };
-        let Some(holder) = inventory.define_holder(kind, &arn, entity) else {
+        let Some(holder) = deployed.define_holder(kind, &arn, entity) else {
             return;
         };
 
@@ -95,11 +95,11 @@ impl Context<'_> {
     }
 
     /// Adds a service-linked role that exists. Its permissions are not in a state, so only an export can add them.
-    pub(super) fn define_service_linked_role(&self, instance: &Instance, inventory: &mut Inventory) {
+    pub(super) fn define_service_linked_role(&self, instance: &Instance, deployed: &mut DeployedResources) {
         // The ARN ends in `role/aws-service-role/SERVICE/NAME`.
         let Some((arn, service)) = instance.text("arn").and_then(|arn| Some((arn, arn.split('/').nth(2)?))) else {
             // The failover check tries the role anyway if a key policy or grant names it.
-            return inventory.report.skip(&self.definition(instance), Skip::harmless(Harmless::CoveredElsewhere));
+            return deployed.report.skip(&self.definition(instance), Skip::harmless(Harmless::CoveredElsewhere));
         };
         let statement = json!({ "Effect": "Allow", "Principal": { "Service": service }, "Action": "sts:AssumeRole" });
         let entity = Entity {
@@ -109,34 +109,34 @@ impl Context<'_> {
             trust: Some(json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string()),
             ..Entity::new(self.definition(instance), arn)
         };
-        inventory.define_holder(HolderKind::Role, arn, entity);
+        deployed.define_holder(HolderKind::Role, arn, entity);
     }
 
     /// Takes the path of a role or user that no file defines from a data source.
-    pub(super) fn note_path(data: &Instance, inventory: &mut Inventory) {
+    pub(super) fn note_path(data: &Instance, deployed: &mut DeployedResources) {
         let arn = data.text("arn").unwrap_or_default();
         let is_its_kind = |kind: &HolderKind| arn.contains(&format!(":{}/", kind.word()));
         let kind = [HolderKind::Role, HolderKind::User].into_iter().find(is_its_kind);
         let parts = (kind, account_id_of(arn), partition_of(arn), arn.rsplit('/').next());
         if let (Some(kind), Some(account), Some(partition), Some(name)) = parts {
-            let holder = inventory.holder(kind, account, partition, name);
+            let holder = deployed.holder(kind, account, partition, name);
             if holder.entity.is_none() {
                 arn.clone_into(&mut holder.arn);
             }
         }
     }
 
-    pub(super) fn define_policy(&self, instance: &Instance, inventory: &mut Inventory) {
+    pub(super) fn define_policy(&self, instance: &Instance, deployed: &mut DeployedResources) {
         let definition = self.definition(instance);
-        let arn = self.iam_arn(instance, "policy", inventory);
+        let arn = self.iam_arn(instance, "policy", deployed);
         let (Some(arn), Some(document)) = (arn.clone(), instance.text("policy")) else {
             let is_late = instance.is_new || instance.is_unknown("policy");
             if is_late {
-                inventory.report.late_policies.extend(arn.clone());
+                deployed.report.late_policies.extend(arn.clone());
             }
             let reason = "it is not loaded, because the plan does not know its document or its name";
             let skip = gap_if_about_kms(instance, reason).late_if(is_late, UnknownValue::Policy);
-            return inventory.report.skip(&definition, skip.keeping(arn.map(Kept::Resource)));
+            return deployed.report.skip(&definition, skip.keeping(arn.map(Kept::Resource)));
         };
 
         let policy = ManagedPolicy {
@@ -146,8 +146,8 @@ impl Context<'_> {
             tags: instance.tags(),
             document: document.to_owned(),
         };
-        self.note_guessed_account(instance, &arn, inventory);
-        inventory.add_policy(arn, policy);
+        self.note_guessed_account(instance, &arn, deployed);
+        deployed.add_policy(arn, policy);
     }
 
     /// Returns the holder that a resource names. If its name or account is unknown, adds a gap instead.
@@ -156,10 +156,10 @@ impl Context<'_> {
         instance: &Instance,
         kind: HolderKind,
         name: Option<&str>,
-        inventory: &'i mut Inventory,
+        deployed: &'i mut DeployedResources,
     ) -> Option<(HolderName, &'i mut Holder)> {
-        let possible = name.map_or_default(|name| self.possible_holders(instance, kind, name, inventory));
-        let account = only(&possible).map(|holder| holder.account).or_else(|| self.account(instance, inventory));
+        let possible = name.map_or_default(|name| self.possible_holders(instance, kind, name, deployed));
+        let account = only(&possible).map(|holder| holder.account).or_else(|| self.account(instance, deployed));
         let (Some(name), Some(account)) = (name, account) else {
             let word = kind.word();
             let reason = match name {
@@ -167,45 +167,51 @@ impl Context<'_> {
                 None => format!("the plan does not know its {word}"),
             };
             if name.is_none() && instance.text("policy").is_none_or(policy_concerns_kms) {
-                self.note_possible_holders(instance, kind, &reason, inventory);
+                self.note_possible_holders(instance, kind, &reason, deployed);
             }
 
-            let arns = possible.iter().filter_map(|name| Some(&inventory.holders.get(name)?.arn));
+            let arns = possible.iter().filter_map(|name| Some(&deployed.holders.get(name)?.arn));
             let kept = Vec::from_iter(arns.flat_map(|arn| self.kept_policies(instance, arn)));
             let is_late = self.state.is_plan && name.is_none();
             let skip = gap_if_about_kms(instance, &reason).late_if(is_late, UnknownValue::Attachment);
-            inventory.report.skip(&self.definition(instance), skip.keeping(kept));
+            deployed.report.skip(&self.definition(instance), skip.keeping(kept));
             return None;
         };
 
         let arn = format!("arn:{}:iam::{account}:{}/{name}", self.partition, kind.word());
-        self.note_guessed_account(instance, &arn, inventory);
-        Some((HolderName::new(kind, account, name), inventory.holder(kind, account, self.partition, name)))
+        self.note_guessed_account(instance, &arn, deployed);
+        Some((HolderName::new(kind, account, name), deployed.holder(kind, account, self.partition, name)))
     }
 
     /// Repeats the gap of a resource with an unknown holder for each new holder. The plan's first such resource suffices.
-    fn note_possible_holders(&self, instance: &Instance, kind: HolderKind, reason: &str, inventory: &mut Inventory) {
+    fn note_possible_holders(
+        &self,
+        instance: &Instance,
+        kind: HolderKind,
+        reason: &str,
+        deployed: &mut DeployedResources,
+    ) {
         if kind == HolderKind::Group {
             return;
         }
-        let is_first = inventory.summarized.insert((self.stack, SummarizedGap::UnknownHolder(kind)));
+        let is_first = deployed.summarized.insert((self.stack, SummarizedGap::UnknownHolder(kind)));
         if !is_first {
             return;
         }
 
         for holder in self.state.instances.iter().filter(|it| it.is_new && it.kind == Kind::Holder(kind)) {
-            if let Some(arn) = self.iam_arn(holder, kind.word(), inventory) {
+            if let Some(arn) = self.iam_arn(holder, kind.word(), deployed) {
                 let skip = Skip::permissions(Some(&arn), reason).late(UnknownValue::Holder);
-                inventory.report.skip(&self.definition(instance), skip);
+                deployed.report.skip(&self.definition(instance), skip);
             }
         }
     }
 
     /// Gives a resource's inline or managed policies to the holders that it names.
-    pub(super) fn give_policies(&self, instance: &Instance, inventory: &mut Inventory) {
+    pub(super) fn give_policies(&self, instance: &Instance, deployed: &mut DeployedResources) {
         let definition = self.definition(instance);
         for (kind, name) in named_holders(instance) {
-            let Some((name, holder)) = self.find_holder(instance, kind, name, inventory) else {
+            let Some((name, holder)) = self.find_holder(instance, kind, name, deployed) else {
                 continue;
             };
             let arn = holder.arn.clone();
@@ -232,26 +238,26 @@ impl Context<'_> {
                     UnknownValue::Attachment,
                 )
             };
-            inventory.givers.extend(given.into_iter().map(|held| ((name.clone(), held), definition.clone())));
+            deployed.givers.extend(given.into_iter().map(|held| ((name.clone(), held), definition.clone())));
 
             if !is_known {
                 let skip = Skip::permissions(principal, "the plan does not know its policy");
                 let skip = skip.late_if(self.state.is_plan, value).keeping(self.kept_policies(instance, &arn));
-                inventory.report.skip(&definition, skip);
+                deployed.report.skip(&definition, skip);
             }
             if let (Kind::InlinePolicy(_), Some(name)) = (instance.kind, instance.text("name"))
-                && let Some(reason) = self.claim_policy(instance, format!("{arn} {name}"), inventory)
+                && let Some(reason) = self.claim_policy(instance, format!("{arn} {name}"), deployed)
             {
-                inventory.report.skip(&definition, Skip::permissions(principal, reason));
+                deployed.report.skip(&definition, Skip::permissions(principal, reason));
             }
         }
     }
 
     /// Notes the policies that only a role's own lists have, if resources give it others of the same type. The last apply
     /// may have destroyed them. An export shows whether it has.
-    pub(super) fn note_listed_policies(&self, role: &Instance, inventory: &mut Inventory) {
+    pub(super) fn note_listed_policies(&self, role: &Instance, deployed: &mut DeployedResources) {
         let arn = role.text("arn").unwrap_or_default();
-        let Some(holder) = HolderName::of_arn(arn).and_then(|name| inventory.holders.get(&name)) else {
+        let Some(holder) = HolderName::of_arn(arn).and_then(|name| deployed.holders.get(&name)) else {
             return;
         };
 
@@ -265,22 +271,22 @@ impl Context<'_> {
             }
         }
 
-        if !policies.is_empty() && !inventory.is_exported(arn) {
+        if !policies.is_empty() && !deployed.is_exported(arn) {
             let listed = ListedPolicies { role: arn.to_owned(), policies };
-            inventory.report.note(&self.definition(role), Note::ListedPolicies(listed));
+            deployed.report.note(&self.definition(role), Note::ListedPolicies(listed));
         }
     }
 
     /// Adds users to groups.
-    pub(super) fn add_members(&self, instance: &Instance, inventory: &mut Inventory) {
+    pub(super) fn add_members(&self, instance: &Instance, deployed: &mut DeployedResources) {
         let definition = self.definition(instance);
         for (user, group) in memberships(instance) {
             // `find_holder` reports the one that is unknown.
-            if let Some((group, _)) = self.find_holder(instance, HolderKind::Group, group, inventory)
-                && let Some((name, user)) = self.find_holder(instance, HolderKind::User, user, inventory)
+            if let Some((group, _)) = self.find_holder(instance, HolderKind::Group, group, deployed)
+                && let Some((name, user)) = self.find_holder(instance, HolderKind::User, user, deployed)
             {
                 user.groups.insert(group.clone(), definition.clone());
-                inventory.givers.insert((name, Held::Group(group)), definition.clone());
+                deployed.givers.insert((name, Held::Group(group)), definition.clone());
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Reads the KMS resources of a Terraform state or plan into an inventory.
+//! Reads the KMS resources of a Terraform state or plan into `resources`.
 //!
 //! A key that a plan creates has no ID yet, so it gets a generated one. A resource that `links` cannot match with such
 //! a key becomes a *gap*.
@@ -14,7 +14,7 @@ use super::attributes::MATERIAL;
 use super::context::{Context, only};
 use super::instance::{Instance, Kind};
 use super::outlook::generated_id;
-use crate::deployed::inventory::{Inventory, Key, KeyPlace, SummarizedGap, missing_key, parse_key_id};
+use crate::deployed::resources::{DeployedResources, Key, KeyPlace, SummarizedGap, missing_key, parse_key_id};
 use crate::description::WantedState;
 use crate::skip::{Harmless, Kept, Part, Skip};
 
@@ -24,7 +24,7 @@ const ITEMIZED_KEYS_MAX: usize = 16;
 impl Context<'_> {
     /// Adds a gap for a resource whose key the plan does not know. That is one of the plan's new keys or replicas, unless
     /// the value can also come from a data source.
-    fn note_unknown_key(&self, instance: &Instance, kind: GapKind, inventory: &mut Inventory) {
+    fn note_unknown_key(&self, instance: &Instance, kind: GapKind, deployed: &mut DeployedResources) {
         let new_keys = self.outlook.new_keys.as_slice();
         // An empty list stands for any key.
         let keys: &[_] = if self.state.has_late_reads { &[] } else { new_keys };
@@ -36,7 +36,7 @@ impl Context<'_> {
         if new_keys.len() <= ITEMIZED_KEYS_MAX {
             let reason = exclusion.map_or("the plan does not know its key", String::as_str);
             let skip = Skip::gap(kind, reason).of_keys(keys.iter().copied(), self.region(instance).as_ref());
-            return inventory.report.skip(&self.definition(instance), skip.late_if(is_late, unknown_value(instance)));
+            return deployed.report.skip(&self.definition(instance), skip.late_if(is_late, unknown_value(instance)));
         }
 
         let (what, value) = match unknown_value(instance) {
@@ -46,10 +46,10 @@ impl Context<'_> {
             value => ("replicas", value),
         };
         let gap = SummarizedGap::UnknownKey { resources: what, is_known_after_apply: is_late };
-        if inventory.summarized.insert((self.stack, gap)) {
+        if deployed.summarized.insert((self.stack, gap)) {
             let reason = format!("the plan does not know the keys of its {what}");
             let skip = Skip::gap(kind, reason).of_keys(keys.iter().copied(), None);
-            inventory.report.skip(&self.whole_file(), skip.late_if(is_late, value));
+            deployed.report.skip(&self.whole_file(), skip.late_if(is_late, value));
         }
     }
 
@@ -58,7 +58,7 @@ impl Context<'_> {
         &self,
         instance: &Instance,
         primary: Option<&KeyPlace>,
-        inventory: &Inventory,
+        deployed: &DeployedResources,
     ) -> Result<KeyPlace, &'static str> {
         if let Some(arn) = instance.text("arn") {
             return KeyPlace::parse(arn).ok_or("ARN");
@@ -71,7 +71,7 @@ impl Context<'_> {
         if instance.is_unknown("multi_region") {
             return Err("`multi_region`");
         }
-        let account = self.account(instance, inventory).ok_or("account")?;
+        let account = self.account(instance, deployed).ok_or("account")?;
         Ok(KeyPlace { key: KeyRef { account, id: generated_id(instance, &self.target) }, region })
     }
 
@@ -81,13 +81,13 @@ impl Context<'_> {
         instance: &Instance,
         is_replica: bool,
         is_external: bool,
-        inventory: &mut Inventory,
+        deployed: &mut DeployedResources,
     ) {
         let definition = self.definition(instance);
         let primary = instance.text("primary_key_arn").and_then(KeyPlace::parse);
         if is_replica && primary.is_none() {
-            self.keep_resource(instance, inventory);
-            return self.note_unknown_key(instance, GapKind::Key, inventory);
+            self.keep_resource(instance, deployed);
+            return self.note_unknown_key(instance, GapKind::Key, deployed);
         }
 
         let unloaded = |reason: &str| {
@@ -95,21 +95,21 @@ impl Context<'_> {
             Skip::gap(GapKind::Key, reason).of_keys(keys, self.region(instance).as_ref())
         };
         if let Some(reason) = self.state.excluded_keys.get(&instance.address) {
-            return inventory.report.skip(&definition, unloaded(reason));
+            return deployed.report.skip(&definition, unloaded(reason));
         }
 
-        let found = self.key_place(instance, primary.as_ref(), inventory);
+        let found = self.key_place(instance, primary.as_ref(), deployed);
         let is_late = instance.is_new && (found.is_err() || has_unknown_spec(instance));
         let (place, kind) = match found.and_then(|place| Ok((place, spec_and_usage(instance, is_replica)?))) {
             Ok(found) => found,
             Err(property) => {
-                self.keep_resource(instance, inventory);
+                self.keep_resource(instance, deployed);
                 let skip = unloaded(&format!("it is not loaded, because its {property} is unknown"));
-                return inventory.report.skip(&definition, skip.late_if(is_late, UnknownValue::Resource));
+                return deployed.report.skip(&definition, skip.late_if(is_late, UnknownValue::Resource));
             }
         };
 
-        let report = &mut inventory.report;
+        let report = &mut deployed.report;
         let is_planned = instance.text("arn").is_none();
         if is_planned && !is_replica {
             report.note(&definition, Note::InventedKeyId { key_id: place.key.id.to_string() });
@@ -158,13 +158,13 @@ impl Context<'_> {
             aliases: Vec::new(),
             grants: BTreeMap::new(),
         };
-        inventory.add_key(place, key);
+        deployed.add_key(place, key);
     }
 
     /// Keeps an update from removing a key or alias that is not loaded, and that the caller reports as a gap.
-    fn keep_resource(&self, instance: &Instance, inventory: &mut Inventory) {
+    fn keep_resource(&self, instance: &Instance, deployed: &mut DeployedResources) {
         let kept = instance.text("arn").map(|arn| Kept::Resource(arn.to_owned()));
-        inventory.report.skip(&self.definition(instance), Skip::harmless(Harmless::CoveredElsewhere).keeping(kept));
+        deployed.report.skip(&self.definition(instance), Skip::harmless(Harmless::CoveredElsewhere).keeping(kept));
     }
 
     /// Returns the key that a resource names by the ID or ARN in `text`. If that is not a loaded key, adds a gap instead.
@@ -174,18 +174,18 @@ impl Context<'_> {
         instance: &Instance,
         text: Option<&str>,
         part: Option<&Part>,
-        inventory: &mut Inventory,
+        deployed: &mut DeployedResources,
     ) -> Option<KeyPlace> {
         let in_arn = text.and_then(KeyPlace::parse);
         let Some(id) = in_arn.as_ref().map(|place| place.key.id).or_else(|| parse_key_id(text?)) else {
-            self.note_unknown_key(instance, GapKind::KeySettings, inventory);
+            self.note_unknown_key(instance, GapKind::KeySettings, deployed);
             return None;
         };
         let region = in_arn.as_ref().map(|place| place.region.clone()).or_else(|| self.region(instance));
 
         // Without a Region, the ID of a multi-Region key can mean any of its members.
-        let accounts = in_arn.as_ref().map_or_else(|| inventory.accounts.clone(), |place| [place.key.account].into());
-        let members = accounts.into_iter().flat_map(|account| inventory.members_of(KeyRef { account, id }));
+        let accounts = in_arn.as_ref().map_or_else(|| deployed.accounts.clone(), |place| [place.key.account].into());
+        let members = accounts.into_iter().flat_map(|account| deployed.members_of(KeyRef { account, id }));
         let places =
             Vec::from_iter(members.filter(|place| region.as_ref().is_none_or(|it| *it == place.region)).cloned());
 
@@ -193,14 +193,14 @@ impl Context<'_> {
         if places.is_empty() && self.outlook.new_keys.contains(&id) && self.outlook.has_unknown_replica {
             let reason = "the plan does not know whether its key has a replica in its Region";
             let skip = Skip::gap(GapKind::Key, reason).of_keys([id], region.as_ref());
-            inventory.report.skip(&definition, skip.late(UnknownValue::Resource));
+            deployed.report.skip(&definition, skip.late(UnknownValue::Resource));
         } else if places.is_empty() {
-            inventory.report.skip(&definition, missing_key(id, region.as_ref()));
+            deployed.report.skip(&definition, missing_key(id, region.as_ref()));
         } else if places.len() > 1 {
             let reason =
                 "its Region is unknown; load the raw state from `terraform state pull`, which names its provider";
             let kept = places.iter().filter_map(|place| Some(Kept::Part(place.arn(), part?.clone())));
-            inventory
+            deployed
                 .report
                 .skip(&definition, Skip::gap(GapKind::KeySettings, reason).of_keys([id], None).keeping(kept));
         }
@@ -208,47 +208,47 @@ impl Context<'_> {
     }
 
     /// Applies an `aws_kms_key_policy`. It replaces the key's own `policy`, which is stale until the next refresh.
-    pub(super) fn set_key_policy(&self, instance: &Instance, inventory: &mut Inventory) {
-        let Some(place) = self.find_key(instance, instance.text("key_id"), Some(&Part::KeyPolicy), inventory) else {
+    pub(super) fn set_key_policy(&self, instance: &Instance, deployed: &mut DeployedResources) {
+        let Some(place) = self.find_key(instance, instance.text("key_id"), Some(&Part::KeyPolicy), deployed) else {
             return;
         };
-        if let Some(key) = inventory.keys.get_mut(&place) {
+        if let Some(key) = deployed.keys.get_mut(&place) {
             key.policy = instance.text("policy").map(str::to_owned);
         }
         if instance.is_unknown("policy") {
-            inventory.report.late_policies.insert(place.arn());
+            deployed.report.late_policies.insert(place.arn());
         }
-        if let Some(reason) = self.claim_policy(instance, place.arn(), inventory) {
-            inventory.report.skip(&self.definition(instance), place.gap(GapKind::KeySettings, reason));
+        if let Some(reason) = self.claim_policy(instance, place.arn(), deployed) {
+            deployed.report.skip(&self.definition(instance), place.gap(GapKind::KeySettings, reason));
         }
 
         let origin = PolicyOrigin { arn: place.arn(), policy: None, address: instance.address.clone() };
-        inventory.report.note(&self.definition(instance), Note::Origin(origin));
+        deployed.report.note(&self.definition(instance), Note::Origin(origin));
     }
 
     /// Returns the loaded keys that a plan's `previous` grant or key policy may have named.
-    pub(super) fn previous_keys(&self, previous: &Instance, inventory: &Inventory) -> Vec<KeyPlace> {
+    pub(super) fn previous_keys(&self, previous: &Instance, deployed: &DeployedResources) -> Vec<KeyPlace> {
         let Some(id) = previous.text("key_id").and_then(|text| parse_key_id(text.rsplit('/').next()?)) else {
             return Vec::new();
         };
         let region = previous.text("key_id").and_then(KeyPlace::parse).map(|it| it.region).or(self.region(previous));
-        let members = inventory.accounts.iter().flat_map(|&account| inventory.members_of(KeyRef { account, id }));
+        let members = deployed.accounts.iter().flat_map(|&account| deployed.members_of(KeyRef { account, id }));
         members.filter(|place| region.as_ref().is_none_or(|region| *region == place.region)).cloned().collect()
     }
 
-    pub(super) fn add_alias(&self, instance: &Instance, inventory: &mut Inventory) {
+    pub(super) fn add_alias(&self, instance: &Instance, deployed: &mut DeployedResources) {
         // While a plan changes the target, `target_key_arn` can still be the old one.
         let target = instance.text("target_key_id").or(instance.text("target_key_arn").filter(|_| !self.state.is_plan));
-        let Some(place) = self.find_key(instance, target, None, inventory) else {
-            return self.keep_resource(instance, inventory);
+        let Some(place) = self.find_key(instance, target, None, deployed) else {
+            return self.keep_resource(instance, deployed);
         };
 
         let definition = self.definition(instance);
         match instance.text("name") {
-            Some(name) => inventory.add_alias(&definition, name, &place),
+            Some(name) => deployed.add_alias(&definition, name, &place),
             None => {
                 let skip = place.gap(GapKind::KeySettings, "the plan does not know its name");
-                inventory.report.skip(&definition, skip.late_if(self.state.is_plan, UnknownValue::Alias(None)));
+                deployed.report.skip(&definition, skip.late_if(self.state.is_plan, UnknownValue::Alias(None)));
             }
         }
     }

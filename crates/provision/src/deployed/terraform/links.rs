@@ -12,14 +12,14 @@ use super::context::{Context, only};
 use super::document::State;
 use super::instance::{Instance, Kind, Link};
 use crate::defaults::SeedDefaults;
-use crate::deployed::inventory::{Inventory, KeyPlace};
+use crate::deployed::resources::{DeployedResources, KeyPlace};
 
 /// The longest chain of links: from an alias to a replica to its key, or from an attachment to a policy to its document.
 const CHAIN_LENGTH_MAX: usize = 2;
 
 impl Context<'_> {
     /// Returns a copy of the plan with the values of its links.
-    pub(super) fn resolve_links(&self, inventory: &Inventory, defaults: &SeedDefaults<'_>) -> State {
+    pub(super) fn resolve_links(&self, deployed: &DeployedResources, defaults: &SeedDefaults<'_>) -> State {
         let mut plan = self.state.clone();
         plan.instances.iter_mut().for_each(|instance| self.generate_name(instance));
         plan.excluded_keys =
@@ -28,7 +28,7 @@ impl Context<'_> {
         for _ in 0..CHAIN_LENGTH_MAX {
             let values_of = |instance: &Instance| {
                 let open = instance.links.iter().filter(|link| instance.is_unknown(&link.path));
-                Vec::from_iter(open.filter_map(|link| Some((link.clone(), self.value_of(link, &plan, inventory)?))))
+                Vec::from_iter(open.filter_map(|link| Some((link.clone(), self.value_of(link, &plan, deployed)?))))
             };
             let values = Vec::from_iter(plan.instances.iter().map(values_of));
             for (instance, values) in plan.instances.iter_mut().zip(values) {
@@ -68,7 +68,7 @@ impl Context<'_> {
     }
 
     /// Returns a link's value, if its target is the kind of resource that its attribute must name.
-    fn value_of(&self, link: &Link, plan: &State, inventory: &Inventory) -> Option<String> {
+    fn value_of(&self, link: &Link, plan: &State, deployed: &DeployedResources) -> Option<String> {
         let attribute = link.attribute.as_str();
         if let ("policy" | "inline_policy.policy", "json" | "minified_json") = (link.path.as_str(), attribute) {
             return plan.late_documents.get(&link.target)?.text.clone();
@@ -77,7 +77,7 @@ impl Context<'_> {
         if let instances @ [_, _, ..] = plan.indexed_instances(&link.target)
             && attribute == "key_id"
         {
-            return self.shared_key_id(instances, plan, inventory).map(|id| id.to_string());
+            return self.shared_key_id(instances, plan, deployed).map(|id| id.to_string());
         }
 
         // If the plan knows the target's attribute, then a function such as `uuid` makes the value unknown.
@@ -93,17 +93,17 @@ impl Context<'_> {
                 target.text("name").filter(|_| names_holder).map(str::to_owned)
             }
             (Kind::Holder(kind), "grantee_principal" | "retiring_principal", "arn") => {
-                self.iam_arn(target, kind.word(), inventory)
+                self.iam_arn(target, kind.word(), deployed)
             }
             (
                 Kind::ManagedPolicy,
                 "policy_arn" | "permissions_boundary" | "policy_arns.*" | "managed_policy_arns.*",
                 "arn" | "id",
-            ) => target.text("policy").and_then(|_| self.iam_arn(target, "policy", inventory)),
+            ) => target.text("policy").and_then(|_| self.iam_arn(target, "policy", deployed)),
             (Kind::Key { .. }, path, "arn" | "id" | "key_id")
                 if (path.ends_with("key_id") && !path.starts_with("tags")) || path == "primary_key_arn" =>
             {
-                let place = self.planned_place(target, inventory)?;
+                let place = self.planned_place(target, deployed)?;
                 Some(if attribute == "arn" { place.arn() } else { place.key.id.to_string() })
             }
             _ => None,
@@ -112,33 +112,33 @@ impl Context<'_> {
 
     /// Returns the key ID of a resource's instances, if all are replicas of one key. Any index then selects that ID,
     /// and the Region of the alias, grant or key policy selects the replica.
-    fn shared_key_id(&self, keys: &[Instance], plan: &State, inventory: &Inventory) -> Option<KeyId> {
+    fn shared_key_id(&self, keys: &[Instance], plan: &State, deployed: &DeployedResources) -> Option<KeyId> {
         // The plan knows the ID of an existing key, so without a new one the unknown value is something else.
         let has_new_key = keys.iter().any(|key| key.is_new);
         if !has_new_key || keys.iter().any(|key| plan.excluded_keys.contains_key(&key.address)) {
             return None;
         }
 
-        let id_of = |key| Some(self.planned_place(key, inventory)?.key.id);
+        let id_of = |key| Some(self.planned_place(key, deployed)?.key.id);
         only(keys.iter().map(id_of).collect::<Option<BTreeSet<_>>>()?)
     }
 
     /// Returns where a key or a replica is or will be, unless it is not loaded.
-    pub(super) fn loaded_place(&self, key: &Instance, inventory: &Inventory) -> Option<KeyPlace> {
+    pub(super) fn loaded_place(&self, key: &Instance, deployed: &DeployedResources) -> Option<KeyPlace> {
         if self.state.excluded_keys.contains_key(&key.address) {
             return None;
         }
-        self.planned_place(key, inventory)
+        self.planned_place(key, deployed)
     }
 
     /// Returns where a key or a replica will be, if the plan shows that.
-    fn planned_place(&self, key: &Instance, inventory: &Inventory) -> Option<KeyPlace> {
+    fn planned_place(&self, key: &Instance, deployed: &DeployedResources) -> Option<KeyPlace> {
         let primary = match key.kind {
             Kind::Key { is_replica: true, .. } => Some(KeyPlace::parse(key.text("primary_key_arn")?)?),
             Kind::Key { is_replica: false, .. } => None,
             _ => return None,
         };
-        self.key_place(key, primary.as_ref(), inventory).ok()
+        self.key_place(key, primary.as_ref(), deployed).ok()
     }
 }
 

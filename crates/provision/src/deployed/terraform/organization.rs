@@ -155,7 +155,8 @@ impl Resource<'_> {
         }
     }
 
-    /// Returns this policy's record, or `None` if nothing in it concerns Keyrum. The error is why it cannot be loaded.
+    /// Returns this policy as it is stored, or `None` if nothing in it concerns Keyrum. The error is why it cannot be
+    /// loaded.
     fn policy(&self, kind: ControlKind, organization: &str) -> Result<Option<ControlPolicy>, String> {
         let (Some(arn), Some(text)) = (self.instance.text("arn"), self.instance.text("content")) else {
             return Err("its ID or its content is not known yet".to_owned());

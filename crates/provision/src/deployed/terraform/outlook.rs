@@ -4,7 +4,7 @@ use keyrum_types::KeyId;
 
 use super::document::State;
 use super::instance::{Instance, Kind};
-use crate::deployed::inventory::KeyPlace;
+use crate::deployed::resources::KeyPlace;
 use crate::target::Target;
 
 /// What a plan creates.

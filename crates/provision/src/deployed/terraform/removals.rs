@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::context::Context;
 use super::iam::{memberships, named_holders};
 use super::instance::{Instance, Kind};
-use crate::deployed::inventory::{Held, Inventory, KeyPlace, Removal, grant_id, is_same_policy};
+use crate::deployed::resources::{DeployedResources, Held, KeyPlace, Removal, grant_id, is_same_policy};
 use crate::holders::{HolderKind, HolderName, InlinePolicy};
 use crate::skip::{Harmless, Kept, Part, Skip};
 
@@ -18,7 +18,7 @@ const STILL_DEFINED: &str = "the plan deletes it, but another resource still has
 
 impl Context<'_> {
     /// Undoes a resource that the plan deletes, replaces or changes. `previous` is that resource before the plan.
-    pub(super) fn retract(&self, previous: &Instance, inventory: &mut Inventory) {
+    pub(super) fn retract(&self, previous: &Instance, deployed: &mut DeployedResources) {
         match previous.kind {
             Kind::InlinePolicy(_) | Kind::Attachment(_) | Kind::Attachments => {
                 let held = match previous.kind {
@@ -28,35 +28,35 @@ impl Context<'_> {
                     _ => Held::Attached(previous.text("policy_arn").unwrap_or_default().to_owned()),
                 };
                 for (kind, name) in named_holders(previous) {
-                    self.take_from_named(previous, kind, name, |_| held.clone(), inventory);
+                    self.take_from_named(previous, kind, name, |_| held.clone(), deployed);
                 }
             }
             Kind::GroupMembers | Kind::UserGroups => {
                 for (user, group) in memberships(previous) {
                     let group = group.unwrap_or_default();
                     let held = |user: &HolderName| Held::Group(HolderName::new(HolderKind::Group, user.account, group));
-                    self.take_from_named(previous, HolderKind::User, user, held, inventory);
+                    self.take_from_named(previous, HolderKind::User, user, held, deployed);
                 }
             }
-            Kind::Holder(kind) => self.retract_holder(previous, kind, inventory),
+            Kind::Holder(kind) => self.retract_holder(previous, kind, deployed),
             Kind::ManagedPolicy => {
-                let policy = previous.text("arn").and_then(|arn| inventory.policies.get(arn));
+                let policy = previous.text("arn").and_then(|arn| deployed.policies.get(arn));
                 let planned = self.state.planned(&previous.address);
                 if planned.is_none() && policy.is_some_and(|policy| policy.definition.stack != self.stack) {
-                    inventory.report.skip(&self.definition(previous), Skip::permissions(None, STILL_DEFINED));
+                    deployed.report.skip(&self.definition(previous), Skip::permissions(None, STILL_DEFINED));
                 }
             }
             Kind::KeyPolicy => {
-                for place in self.previous_keys(previous, inventory) {
-                    inventory.report.late_policies.insert(place.arn());
-                    inventory.keys.entry(place).and_modify(|key| key.policy = None);
+                for place in self.previous_keys(previous, deployed) {
+                    deployed.report.late_policies.insert(place.arn());
+                    deployed.keys.entry(place).and_modify(|key| key.policy = None);
                 }
             }
             Kind::Key { .. } => {
-                self.apply_own_key_policy(previous, inventory);
-                self.note_deletion(previous, inventory);
+                self.apply_own_key_policy(previous, deployed);
+                self.note_deletion(previous, deployed);
             }
-            Kind::Alias | Kind::Grant => self.note_deletion(previous, inventory),
+            Kind::Alias | Kind::Grant => self.note_deletion(previous, deployed),
             // Deleting an exclusive list or a service-linked role takes no policy away. `organization` judges the changes
             // to its own resources, and the others were never loaded.
             Kind::ExclusiveInline(_)
@@ -80,45 +80,45 @@ impl Context<'_> {
         kind: HolderKind,
         name: Option<&str>,
         held: impl Fn(&HolderName) -> Held,
-        inventory: &mut Inventory,
+        deployed: &mut DeployedResources,
     ) {
-        let mut holders = name.map_or_default(|name| self.possible_holders(previous, kind, name, inventory));
-        holders.retain(|name| inventory.holders.get(name).is_some_and(|holder| held(name).is_in(holder)));
+        let mut holders = name.map_or_default(|name| self.possible_holders(previous, kind, name, deployed));
+        holders.retain(|name| deployed.holders.get(name).is_some_and(|holder| held(name).is_in(holder)));
 
         match holders.as_slice() {
-            [] => inventory.report.skip(&self.definition(previous), Skip::harmless(Harmless::NoEffectInAws)),
-            [holder] => self.take(previous, holder, held(holder), inventory),
-            _ => self.note_ambiguous_removal(previous, &holders, inventory),
+            [] => deployed.report.skip(&self.definition(previous), Skip::harmless(Harmless::NoEffectInAws)),
+            [holder] => self.take(previous, holder, held(holder), deployed),
+            _ => self.note_ambiguous_removal(previous, &holders, deployed),
         }
     }
 
-    fn note_ambiguous_removal(&self, remover: &Instance, holders: &[HolderName], inventory: &mut Inventory) {
+    fn note_ambiguous_removal(&self, remover: &Instance, holders: &[HolderName], deployed: &mut DeployedResources) {
         for name in holders {
             let reason = format!(
                 "it may take permissions from {}, but several accounts have a {} of that name; check the state after \
                  the apply",
-                inventory.holders[name].arn,
+                deployed.holders[name].arn,
                 name.kind.word()
             );
-            let skip = Skip::permissions(inventory.principal(name), reason);
-            inventory.report.skip(&self.definition(remover), skip);
+            let skip = Skip::permissions(deployed.principal(name), reason);
+            deployed.report.skip(&self.definition(remover), skip);
         }
     }
 
     /// Takes something from a holder, and remembers if a resource other than `remover` has given it.
-    fn take(&self, remover: &Instance, name: &HolderName, held: Held, inventory: &mut Inventory) {
-        inventory.holders.entry(name.clone()).and_modify(|holder| held.remove_from(holder));
-        let giver = inventory.givers.remove(&(name.clone(), held.clone()));
+    fn take(&self, remover: &Instance, name: &HolderName, held: Held, deployed: &mut DeployedResources) {
+        deployed.holders.entry(name.clone()).and_modify(|holder| held.remove_from(holder));
+        let giver = deployed.givers.remove(&(name.clone(), held.clone()));
         if let Some(giver) = giver.filter(|giver| giver.address != remover.address) {
-            inventory.removals.push(Removal { remover: self.definition(remover), giver, holder: name.clone(), held });
+            deployed.removals.push(Removal { remover: self.definition(remover), giver, holder: name.clone(), held });
         }
     }
 
     /// Applies the changes to a holder's own lists. A holder that is replaced also loses what other resources gave it.
-    fn retract_holder(&self, previous: &Instance, kind: HolderKind, inventory: &mut Inventory) {
+    fn retract_holder(&self, previous: &Instance, kind: HolderKind, deployed: &mut DeployedResources) {
         let name = previous.text("arn").and_then(HolderName::of_arn).filter(|name| name.kind == kind);
-        let Some((name, holder)) = name.and_then(|name| inventory.holders.get_key_value(&name)) else {
-            return inventory.report.skip(&self.definition(previous), Skip::harmless(Harmless::NoEffectInAws));
+        let Some((name, holder)) = name.and_then(|name| deployed.holders.get_key_value(&name)) else {
+            return deployed.report.skip(&self.definition(previous), Skip::harmless(Harmless::NoEffectInAws));
         };
         let name = name.clone();
 
@@ -133,29 +133,29 @@ impl Context<'_> {
         let dropped = Vec::from_iter(Held::all_in(holder).filter(is_dropped));
 
         if definer.is_some() && !is_planned {
-            let skip = Skip::permissions(inventory.principal(&name), STILL_DEFINED);
-            inventory.report.skip(&self.definition(previous), skip);
+            let skip = Skip::permissions(deployed.principal(&name), STILL_DEFINED);
+            deployed.report.skip(&self.definition(previous), skip);
         }
         for held in dropped {
-            self.take(previous, &name, held, inventory);
+            self.take(previous, &name, held, deployed);
         }
 
         // A block that the plan changes overwrites the policy of its name.
         let Some(planned) = planned else { return };
         for block in planned.items("inline_policy").iter().filter(|it| !previous.items("inline_policy").contains(it)) {
             if let (Some(policy), Some(document)) = (block["name"].as_str(), block["policy"].as_str())
-                && let Some(other) = inventory.holders[&name].inline.get(policy)
+                && let Some(other) = deployed.holders[&name].inline.get(policy)
                 && !is_same_policy(&other.document, document)
             {
-                self.take(previous, &name, Held::Inline(policy.to_owned()), inventory);
+                self.take(previous, &name, Held::Inline(policy.to_owned()), deployed);
                 let own = InlinePolicy { definition: self.definition(planned), document: document.to_owned() };
-                inventory.holders.entry(name.clone()).and_modify(|it| _ = it.inline.insert(policy.to_owned(), own));
+                deployed.holders.entry(name.clone()).and_modify(|it| _ = it.inline.insert(policy.to_owned(), own));
             }
         }
     }
 
     /// Removes from a holder what its exclusive `list` lacks. All resources must have given their policies.
-    pub(super) fn enforce_list(&self, list: &Instance, kind: HolderKind, inventory: &mut Inventory) {
+    pub(super) fn enforce_list(&self, list: &Instance, kind: HolderKind, deployed: &mut DeployedResources) {
         let definition = self.definition(list);
         let is_inline = list.kind == Kind::ExclusiveInline(kind);
         let attribute = if is_inline { "policy_names" } else { "policy_arns" };
@@ -163,52 +163,52 @@ impl Context<'_> {
             // `give_policies` has reported a list of attached policies.
             let skip = Skip::permissions(None, format!("the plan does not know its {}", kind.word()));
             let skip = skip.late_if(self.state.is_plan, UnknownValue::Attachment);
-            return inventory.report.skip(&definition, if is_inline { skip } else { covered() });
+            return deployed.report.skip(&definition, if is_inline { skip } else { covered() });
         };
 
-        let holders = self.possible_holders(list, kind, name, inventory);
+        let holders = self.possible_holders(list, kind, name, deployed);
         let lacks = |held: &Held| match held {
             Held::Inline(name) if is_inline => !list.texts(attribute).any(|it| it == name),
             Held::Attached(arn) if !is_inline => !list.texts(attribute).any(|it| it == arn),
             _ => false,
         };
         for name in &holders {
-            if inventory.template_holders.get(name).is_some_and(|holder| Held::all_in(holder).any(|it| lacks(&it))) {
+            if deployed.template_holders.get(name).is_some_and(|holder| Held::all_in(holder).any(|it| lacks(&it))) {
                 let reason = "it removes a policy that a template gives, and either may be in effect";
-                inventory.report.skip(&definition, Skip::permissions(None, reason));
+                deployed.report.skip(&definition, Skip::permissions(None, reason));
             }
 
-            let lacking = Vec::from_iter(inventory.holders.get(name).into_iter().flat_map(Held::all_in).filter(lacks));
+            let lacking = Vec::from_iter(deployed.holders.get(name).into_iter().flat_map(Held::all_in).filter(lacks));
             if lacking.is_empty() {
                 continue;
             }
             if holders.len() > 1 {
-                self.note_ambiguous_removal(list, std::slice::from_ref(name), inventory);
+                self.note_ambiguous_removal(list, std::slice::from_ref(name), deployed);
             } else if list.is_unknown(attribute) {
                 let skip =
-                    Skip::permissions(inventory.principal(name), "the plan does not know which policies it keeps");
-                inventory
+                    Skip::permissions(deployed.principal(name), "the plan does not know which policies it keeps");
+                deployed
                     .report
                     .skip(&definition, if is_inline { skip.late(UnknownValue::Attachment) } else { covered() });
             } else {
-                lacking.into_iter().for_each(|held| self.exclude(list, name, held, inventory));
+                lacking.into_iter().for_each(|held| self.exclude(list, name, held, deployed));
             }
         }
     }
 
     /// Removes something that an exclusive list lacks. What a resource gives stays until that list is applied again.
-    fn exclude(&self, list: &Instance, name: &HolderName, held: Held, inventory: &mut Inventory) {
-        match inventory.givers.get(&(name.clone(), held.clone())) {
+    fn exclude(&self, list: &Instance, name: &HolderName, held: Held, deployed: &mut DeployedResources) {
+        match deployed.givers.get(&(name.clone(), held.clone())) {
             Some(giver) if !list.is_changed => {
                 let (remover, giver) = (self.definition(list), giver.clone());
-                inventory.report_removal(&Removal { remover, giver, holder: name.clone(), held });
+                deployed.report_removal(&Removal { remover, giver, holder: name.clone(), held });
             }
-            _ => self.take(list, name, held, inventory),
+            _ => self.take(list, name, held, deployed),
         }
     }
 
     /// Sets the policy of a key whose own `policy` the plan changes, although an `aws_kms_key_policy` may have set it.
-    fn apply_own_key_policy(&self, previous: &Instance, inventory: &mut Inventory) {
+    fn apply_own_key_policy(&self, previous: &Instance, deployed: &mut DeployedResources) {
         let is_changed = |key: &&Instance| match (previous.text("policy"), key.text("policy")) {
             (Some(before), Some(after)) => !is_same_policy(before, after),
             (_, after) => after.is_some() || key.is_unknown("policy"),
@@ -217,19 +217,19 @@ impl Context<'_> {
         let Some(place) = planned.text("arn").and_then(KeyPlace::parse) else { return };
 
         let policy = planned.text("policy").map(str::to_owned);
-        let Some(key) = inventory.keys.get_mut(&place) else { return };
+        let Some(key) = deployed.keys.get_mut(&place) else { return };
         let replaced = std::mem::replace(&mut key.policy, policy.clone());
 
         let has_rival =
-            [false, true].iter().any(|&of_plan| inventory.policy_claims.contains_key(&(of_plan, place.arn())));
+            [false, true].iter().any(|&of_plan| deployed.policy_claims.contains_key(&(of_plan, place.arn())));
         if has_rival && replaced.zip(policy).is_some_and(|(replaced, own)| !is_same_policy(&replaced, &own)) {
             let reason = "the plan changes its `policy`, which an aws_kms_key_policy sets to something else";
-            inventory.report.skip(&self.definition(planned), place.gap(GapKind::KeySettings, reason));
+            deployed.report.skip(&self.definition(planned), place.gap(GapKind::KeySettings, reason));
         }
     }
 
     /// Adds a gap if the plan deletes a key, alias or grant that another resource or file, such as an export, still has.
-    fn note_deletion(&self, previous: &Instance, inventory: &mut Inventory) {
+    fn note_deletion(&self, previous: &Instance, deployed: &mut DeployedResources) {
         let identity = |it: &'_ Instance| it.text("arn").or(it.text("grant_id")).map(str::to_owned);
         let planned = self.state.planned(&previous.address);
         if planned.is_some_and(|it| identity(it).is_some() && identity(it) == identity(previous)) {
@@ -243,18 +243,18 @@ impl Context<'_> {
                     |it: &&Instance| it.kind == Kind::Alias && !it.is_changed && it.text("arn") == Some(arn);
                 let twin = self.state.instances.iter().find(has_alias);
                 let of_twin = twin.and_then(|twin| KeyPlace::parse(twin.text("target_key_arn")?));
-                Vec::from_iter(inventory.alias_targets.get(arn).cloned().or(of_twin))
+                Vec::from_iter(deployed.alias_targets.get(arn).cloned().or(of_twin))
             }
             Kind::Grant => {
                 let id = grant_id(previous.text("grant_id"), &previous.address);
-                let mut places = self.previous_keys(previous, inventory);
-                places.retain(|place| inventory.keys[place].grants.contains_key(&id));
+                let mut places = self.previous_keys(previous, deployed);
+                places.retain(|place| deployed.keys[place].grants.contains_key(&id));
                 places
             }
-            _ => Vec::from_iter(KeyPlace::parse(arn).filter(|place| inventory.keys.contains_key(place))),
+            _ => Vec::from_iter(KeyPlace::parse(arn).filter(|place| deployed.keys.contains_key(place))),
         };
         for place in places {
-            inventory.report.skip(&self.definition(previous), place.gap(GapKind::KeySettings, STILL_DEFINED));
+            deployed.report.skip(&self.definition(previous), place.gap(GapKind::KeySettings, STILL_DEFINED));
         }
     }
 
@@ -265,22 +265,22 @@ impl Context<'_> {
         instance: &Instance,
         kind: HolderKind,
         name: &str,
-        inventory: &Inventory,
+        deployed: &DeployedResources,
     ) -> Vec<HolderName> {
         let in_file = self.possible_accounts(instance);
-        let of_templates = inventory.template_holders.keys().map(|holder| holder.account);
+        let of_templates = deployed.template_holders.keys().map(|holder| holder.account);
         let accounts = match instance.text("policy_arn").and_then(account_id_of) {
             Some(account) => [account].into(),
-            None if in_file.is_empty() => inventory.accounts.iter().copied().chain(of_templates).collect(),
+            None if in_file.is_empty() => deployed.accounts.iter().copied().chain(of_templates).collect(),
             None => in_file.clone(),
         };
 
         let names = accounts.iter().map(|account| HolderName::new(kind, *account, name));
         let is_known =
-            |name: &HolderName| inventory.holders.contains_key(name) || inventory.template_holders.contains_key(name);
+            |name: &HolderName| deployed.holders.contains_key(name) || deployed.template_holders.contains_key(name);
         let mut holders = Vec::from_iter(names.filter(is_known));
         if holders.is_empty() {
-            holders.extend(self.account(instance, inventory).map(|account| HolderName::new(kind, account, name)));
+            holders.extend(self.account(instance, deployed).map(|account| HolderName::new(kind, account, name)));
         }
         holders
     }

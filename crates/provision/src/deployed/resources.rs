@@ -32,7 +32,7 @@ pub(super) type ManagedPolicy = holders::ManagedPolicy<Definition>;
 
 /// Everything that the files define.
 #[derive(Default)]
-pub(super) struct Inventory {
+pub(super) struct DeployedResources {
     pub(super) keys: BTreeMap<KeyPlace, Key>,
     /// The replicas that a key lists, which must be unchecked if no file defines them.
     pub(super) listed_replicas: Vec<(Definition, KeyPlace)>,
@@ -174,8 +174,8 @@ pub(super) struct Removal {
     pub(super) held: Held,
 }
 
-impl Inventory {
-    /// Returns an inventory with only the accounts, the templates' holders and the report of this one.
+impl DeployedResources {
+    /// Returns a copy with only the accounts, the templates' holders and the report.
     pub(super) fn without_resources(&self) -> Self {
         Self {
             accounts: self.accounts.clone(),

@@ -1,9 +1,9 @@
-//! Keeps the *record*: the list in every Region with one *entry* for each resource that belongs to a stack.
+//! Keeps the *inventory*: the list in every Region with one *entry* for each resource that belongs to a stack.
 //!
-//! [`Record::begin`] stores it before the first change, so that a later start knows everything that an interrupted one
-//! may have created. [`Record::finish`] stores it again without what an update has removed. [`Record::withdraw`]
-//! puts the old one back if the files are rejected before any change. The record also holds the loaders' *notes* for the
-//! failover check.
+//! [`Inventory::begin`] stores it before the first change, so that a later start knows everything that an interrupted
+//! one may have created. [`Inventory::finish`] stores it again without what an update has removed.
+//! [`Inventory::withdraw`] puts the old one back if the files are rejected before any change. The inventory also holds
+//! the loaders' *notes* for the failover check.
 
 use std::collections::BTreeSet;
 
@@ -22,27 +22,27 @@ use crate::catalog::Catalog;
 use crate::description::Description;
 use crate::stack_names::StackFiles;
 
-/// The record during one installation.
+/// The inventory during one installation.
 #[derive(Default)]
-pub(super) struct Record {
-    /// The entries of `wanted`, plus the leftovers, tags and policies that remain from the old record.
+pub(super) struct Inventory {
+    /// The entries of `wanted`, plus the leftovers, tags and policies that remain from the old inventory.
     pub(super) entries: Stacks,
     /// The resources of today's files.
     wanted: Stacks,
     pub(super) notes: StoredNotes,
-    /// The record as `begin` found it, or `None` if nothing has replaced it.
+    /// The inventory as `begin` found it, or `None` if nothing has replaced it.
     replaced: Option<Stacks>,
     /// Whether a key or replica of `wanted` did not exist at `begin`.
     pub(super) adds_keys: bool,
-    /// The ARNs in `wanted` that did not exist at `begin`. Empty if the cluster had no stacks, or if this start completes
-    /// an interrupted one, because they need not be reported then.
+    /// The ARNs in `wanted` that did not exist at `begin`. Empty if the cluster had no stacks, or if this start
+    /// completes an interrupted one, because they need not be reported then.
     absent_at_begin: BTreeSet<String>,
     /// The warnings about guessed stack names, such as that a file gets the existing stack of another file.
     name_warnings: Vec<String>,
 }
 
-impl Record {
-    /// Checks the files against the stacks of earlier starts, and stores the record.
+impl Inventory {
+    /// Checks the files against the stacks of earlier starts, and stores the inventory.
     pub(super) async fn begin(
         description: &Description,
         files: &StackFiles,
@@ -50,11 +50,11 @@ impl Record {
         baseline: &Baseline,
         notice: &mut Notice,
     ) -> Result<Self, String> {
-        // Find the resources that the files want, and the old record (`earlier`).
+        // Find the resources that the files want, and the old inventory (`earlier`).
         let catalog = &description.catalog;
         let updates_all = baseline.scope() == UpdateScope::Everything;
         let wanted = regions.with_actual_arns(&ownership::wanted_entries(description));
-        let recorded = regions.recorded();
+        let recorded = regions.inventory();
         let (notes, resources): (Vec<_>, Vec<_>) = recorded.iter().cloned().partition(Note::is_entry);
         let notes = StoredNotes::new(notes, catalog);
         let earlier = complete(resources.into(), regions, catalog, &wanted, notice).await;
@@ -67,9 +67,9 @@ impl Record {
             name_warnings.extend(guessed_names::check(guess, regions, catalog, &earlier, baseline)?);
         }
 
-        // Second, the new record must not let an update remove what belongs to a stack that is not loaded this time.
+        // Second, the new inventory must not let an update remove what belongs to a stack that is not loaded this time.
         // The baseline counts no such removal as an edit.
-        let mut entries = ownership::new_record(regions, &wanted, &earlier, description);
+        let mut entries = ownership::new_inventory(regions, &wanted, &earlier, description);
         let unknown = UnknownParts::of(catalog);
         for redefinition in absent_stacks::redefinitions(regions, &earlier, &wanted) {
             if updates_all {
@@ -97,28 +97,28 @@ impl Record {
             absent_at_begin.clear();
         }
 
-        let record =
+        let inventory =
             Self { entries, wanted, notes, replaced: Some(recorded), adds_keys, absent_at_begin, name_warnings };
-        record.store(regions, note_entries).await?;
-        Ok(record)
+        inventory.store(regions, note_entries).await?;
+        Ok(inventory)
     }
 
     /// Replaces the notes about empty files and mentioned roles, in a start that loads no stack.
     pub(super) async fn renew_notes(catalog: &Catalog, regions: &Regions<'_>) -> Result<(), String> {
-        let (old, resources): (Vec<_>, Vec<_>) = regions.recorded().iter().cloned().partition(Note::is_entry);
+        let (old, resources): (Vec<_>, Vec<_>) = regions.inventory().iter().cloned().partition(Note::is_entry);
         let may_change = false;
         let new = StoredNotes::new(old.clone(), catalog).at_begin(catalog, may_change);
         if Stacks::from(new.clone()).iter().eq(&old) {
             return Ok(());
         }
-        regions.record(&[resources, new].concat().into()).await
+        regions.store_inventory(&[resources, new].concat().into()).await
     }
 
-    /// Stores the old record again, with its notes, because the files were rejected and nothing else has changed.
+    /// Stores the old inventory again, with its notes, because the files were rejected and nothing else has changed.
     pub(super) async fn withdraw(&self, regions: &Regions<'_>) {
         if let Some(replaced) = &self.replaced {
             // If this fails, the start counts as interrupted, which only makes the failover check more cautious.
-            let _ = regions.record(replaced).await;
+            let _ = regions.store_inventory(replaced).await;
         }
     }
 
@@ -129,7 +129,8 @@ impl Record {
         }
     }
 
-    /// Adds to the notice what this start has created, stores the final record, and returns the warnings about names.
+    /// Adds to the notice what this start has created, stores the final inventory, and returns the warnings about
+    /// names.
     pub(super) async fn finish(
         mut self,
         description: &Description,
@@ -154,8 +155,8 @@ impl Record {
             }
         }
 
-        // The entries from `begin` also list the tags and policies of earlier files. An update has removed those, unless
-        // they are unknown now.
+        // The entries from `begin` also list the tags and policies of earlier files. An update has removed those,
+        // unless they are unknown now.
         let unknown = UnknownParts::of(catalog);
         for resource in self.wanted.iter() {
             let Some(mut entry) = self.entries.get(&resource.arn).cloned() else {
@@ -186,11 +187,11 @@ impl Record {
         for entry in note_entries {
             stacks.insert(entry);
         }
-        regions.record(&stacks).await
+        regions.store_inventory(&stacks).await
     }
 }
 
-/// Returns the old record, completed with the resources that Keyrum 1.4 created, which stored no record.
+/// Returns the old inventory, completed with the resources that Keyrum 1.4 created, which stored no inventory.
 async fn complete(
     mut earlier: Stacks,
     regions: &Regions<'_>,
@@ -198,20 +199,20 @@ async fn complete(
     wanted: &Stacks,
     notice: &mut Notice,
 ) -> Stacks {
-    // The old record suffices if it exists and each entry has a `root`, which names the resource's top-level stack.
-    let has_no_record = earlier.is_empty();
-    if !has_no_record && earlier.iter().all(|resource| resource.root.is_some()) {
+    // The old inventory suffices if it exists and each entry has a `root`, which names the resource's top-level stack.
+    let has_no_inventory = earlier.is_empty();
+    if !has_no_inventory && earlier.iter().all(|resource| resource.root.is_some()) {
         return earlier;
     }
 
-    // Search the cluster for the templates' resources. Use them in place of a missing record, or of an entry without a
-    // `root`.
+    // Search the cluster for the templates' resources. Use them in place of a missing inventory, or of an entry without
+    // a `root`.
     let (in_cluster, incomplete_regions) = unrecorded::find(regions, catalog, wanted).await;
     for resource in in_cluster.iter() {
         let is_needed = match earlier.get(&resource.arn) {
             // Today's templates may reveal a stack that an earlier start could not determine.
             Some(entry) => entry.root.is_none(),
-            None => has_no_record,
+            None => has_no_inventory,
         };
         if is_needed {
             earlier.insert(resource.clone());
