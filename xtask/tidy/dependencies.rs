@@ -127,6 +127,8 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "benches",
         ],
     ),
+    // Other crates break lines with `wrap_words`.
+    ("textwrap", &["terminal"]),
     // Only `server` formats metrics. Spans go through one interface in `runtime`, and the `keyrum` binary exports them.
     ("prometheus", &["server"]),
     ("opentelemetry", &["runtime", "keyrum"]),

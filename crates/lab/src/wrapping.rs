@@ -1,5 +1,7 @@
 //! Wraps answers, verdicts and timelines for a terminal.
 
+use keyrum_terminal::wrap_words;
+
 const WIDTH: usize = 120;
 
 /// The width of a timeline's columns for the time and the line's number.
@@ -43,15 +45,7 @@ fn fold_line(line: &str, margin: usize) -> String {
 
 /// Joins parts with spaces, in lines of at most `width` characters. Further lines are indented.
 pub(crate) fn wrap<'p>(parts: impl Iterator<Item = &'p str>, width: usize) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for part in parts {
-        match lines.last_mut() {
-            None => lines.push(part.to_owned()),
-            Some(line) if line.chars().count() + 1 + part.chars().count() <= width => *line += &format!(" {part}"),
-            Some(_) => lines.push(format!("  {part}")),
-        }
-    }
-    lines.join("\n") + "\n"
+    wrap_words(parts, width, "  ").join("\n") + "\n"
 }
 
 /// Returns a heading and its items, wrapped between items. Returns an empty string if there are no items.

@@ -6,3 +6,6 @@
 pub mod output;
 pub mod progress;
 pub mod prompt;
+mod wrap;
+
+pub use wrap::wrap_words;

@@ -1,5 +1,7 @@
 //! Formats text as Markdown.
 
+use keyrum_terminal::wrap_words;
+
 /// The longest line of prose, in characters.
 const WIDTH: usize = 120;
 
@@ -17,16 +19,7 @@ pub(crate) fn list_item(text: &str) -> String {
 }
 
 fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < width => {
-                *line += &format!(" {word}");
-            }
-            _ => lines.push(word.to_owned()),
-        }
-    }
-    lines
+    wrap_words(text.split_whitespace(), width, "")
 }
 
 /// Returns a table followed by an empty line, and escapes the `|` in its cells.

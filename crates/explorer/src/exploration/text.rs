@@ -5,6 +5,7 @@ use std::fmt::{self, Write as _};
 
 use keyrum_lab::formatting::count;
 use keyrum_terminal::output::columns;
+use keyrum_terminal::wrap_words;
 
 use super::{Case, Exploration, Fault, Finding, UnclearCases, headed};
 
@@ -92,16 +93,9 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "Finding {}: {}", self.number, self.title)?;
 
-        // Wrap the explanation at `WIDTH`. Each line keeps one leading space, and each word adds another.
-        let mut line = String::from(" ");
-        for word in self.explanation.split(' ') {
-            if line.len() + word.len() >= WIDTH {
-                writeln!(f, "{line}")?;
-                line.truncate(1);
-            }
-            write!(line, " {word}")?;
+        for line in wrap_words(self.explanation.split(' '), WIDTH - 2, "") {
+            writeln!(f, "  {line}")?;
         }
-        writeln!(f, "{line}")?;
 
         write_details(f, &self.evidence(), &self.cases, &self.replay)
     }

@@ -8,7 +8,7 @@ use keyrum_control::host::ProcessState;
 use keyrum_control::status::NodeReport;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
-use keyrum_terminal::output;
+use keyrum_terminal::{output, wrap_words};
 use tokio::time::Instant;
 
 use super::problems::{describe_broken_channels, describe_problems};
@@ -108,25 +108,8 @@ fn role(status: &NodeStatus) -> String {
 
 /// Wraps text at `LINE_WIDTH_MAX`, and indents the continuation lines.
 fn wrap_lines(text: &str) -> String {
-    let mut wrapped = String::new();
-    for line in text.lines() {
-        let mut width = 0;
-        for word in line.split(' ') {
-            let word_width = word.chars().count();
-            if width > 0 && width + 1 + word_width > LINE_WIDTH_MAX {
-                wrapped.push_str("\n ");
-                width = 1;
-            }
-            if width > 0 {
-                wrapped.push(' ');
-                width += 1;
-            }
-            wrapped.push_str(word);
-            width += word_width;
-        }
-        wrapped.push('\n');
-    }
-    wrapped
+    let lines = text.lines().flat_map(|line| wrap_words(line.trim_start().split(' '), LINE_WIDTH_MAX, "  "));
+    lines.map(|line| line + "\n").collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::ops::RangeInclusive;
 
+use keyrum_terminal::wrap_words;
+
 use super::{Band, BandKind, CLIENT_LANE, Label, LabelKind, Line, Panel};
 use crate::experiment::Status;
 use crate::report::text::{Html, truncate};
@@ -87,7 +89,7 @@ impl<'p> Placed<'p> {
         let x = lanes.x(label.lane.unwrap_or(CLIENT_LANE));
         let is_left_of_lane = label.lane == Some(CLIENT_LANE) || x + 10.0 + width > lanes.panel_width;
         let (rows, left, right) = match (label.kind.is_banner(), is_left_of_lane) {
-            (true, _) => (wrap(&text, (lanes.panel_width / CHAR_WIDTH) as usize), 0.0, lanes.panel_width),
+            (true, _) => (banner_rows(&text, (lanes.panel_width / CHAR_WIDTH) as usize), 0.0, lanes.panel_width),
             (false, true) => (vec![text], x - 10.0 - width, x + 4.0),
             (false, false) => (vec![text], x - 4.0, x + 10.0 + width),
         };
@@ -119,15 +121,10 @@ impl<'p> Placed<'p> {
     }
 }
 
-fn wrap(text: &str, chars_max: usize) -> Vec<String> {
-    let mut rows: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match rows.last_mut() {
-            Some(row) if row.chars().count() + 1 + word.chars().count() <= chars_max => *row += &format!(" {word}"),
-            _ => rows.push(truncate(word, chars_max)),
-        }
-    }
-    rows
+/// Returns the rows of a banner. A word that is longer than a row is truncated.
+fn banner_rows(text: &str, chars_max: usize) -> Vec<String> {
+    let rows = wrap_words(text.split_whitespace(), chars_max, "");
+    rows.iter().map(|row| truncate(row, chars_max)).collect()
 }
 
 /// The vertical positions of the moments that all panels show.
