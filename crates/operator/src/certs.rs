@@ -44,7 +44,7 @@ use keyrum_runtime::World;
 use keyrum_terminal::output;
 use tokio::time::{Instant, sleep};
 
-use crate::Failure;
+use crate::{Failure, join_names};
 
 mod expired;
 mod remote;
@@ -120,17 +120,6 @@ enum CertsError {
          stays available; run the same command again to finish", SWITCH_TIMEOUT.as_secs()
     )]
     CaChangeUnconfirmed { node: NodeName, reason: String, state: &'static str },
-}
-
-/// Joins node names with commas, or returns "none".
-fn join_names(nodes: &[NodeName]) -> String {
-    match nodes {
-        [] => "none".to_owned(),
-        nodes => {
-            let names: Vec<_> = nodes.iter().map(NodeName::to_string).collect();
-            names.join(", ")
-        }
-    }
 }
 
 /// The parameters of a certificate rotation.

@@ -24,8 +24,8 @@ use keyrum_types::Region;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::Failure;
 use crate::key_files::DestroyedVersion;
+use crate::{Failure, join_names};
 
 mod rotation_progress;
 
@@ -133,7 +133,7 @@ impl DomainKeyClient<'_> {
                     version,
                     progress: format!(
                         "is destroyed, but is still in the key files of nodes {}",
-                        nodes_with_version.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+                        join_names(nodes_with_version.iter())
                     ),
                     waited: timeout,
                 });
@@ -560,10 +560,6 @@ fn select_regions<'r>(
     } else {
         Ok(matching)
     }
-}
-
-fn join_names<'r>(regions: impl Iterator<Item = &'r Region>) -> String {
-    regions.map(Region::as_str).collect::<Vec<_>>().join(", ")
 }
 
 fn table(region: &Region, status: &DomainKeyReport) -> String {

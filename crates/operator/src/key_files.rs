@@ -19,7 +19,7 @@ use keyrum_terminal::output;
 use keyrum_types::Region;
 
 use crate::unlock::{self, UnlockSource};
-use crate::{Failure, ownership};
+use crate::{Failure, join_names, ownership};
 
 mod active_version;
 mod backup;
@@ -54,11 +54,6 @@ pub fn warn_about_missing_versions(data_dir: &DataDir) {
             ));
         }
     }
-}
-
-fn join_names(regions: &[Region]) -> String {
-    let names: Vec<_> = regions.iter().map(Region::as_str).collect();
-    names.join(", ")
 }
 
 /// Returns the Regions that a command applies to: the named Region, or else all Regions whose key files belong on this

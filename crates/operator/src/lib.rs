@@ -17,7 +17,15 @@ pub mod recovery;
 pub mod region_removal;
 pub mod unlock;
 
+use std::fmt::Display;
+
 use keyrum_control::Failure;
+
+/// Joins names with commas, or returns "none".
+fn join_names(names: impl IntoIterator<Item: Display>) -> String {
+    let names = Vec::from_iter(names.into_iter().map(|name| name.to_string()));
+    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+}
 
 /// Combines the failures of a command that continued after errors in some Regions. Returns `Ok` if there were none.
 fn combine_failures(failures: Vec<Failure>) -> Result<(), Failure> {

@@ -37,7 +37,7 @@ use keyrum_types::Region;
 use keyrum_types::planted::{self, Bug};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Failure;
+use crate::{Failure, join_names};
 use preview::AffectedKeys;
 
 const COMMAND: &str = "cluster remove-region";
@@ -241,10 +241,6 @@ fn check_peers_known(cluster: &RunningCluster, views: &BTreeMap<Region, RegionVi
         }
     }
     Ok(())
-}
-
-fn join_names(regions: &BTreeSet<Region>) -> String {
-    regions.iter().map(Region::as_str).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns whether `error`, from the search for a running cluster, proves that the cluster is stopped. One host cannot

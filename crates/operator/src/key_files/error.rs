@@ -12,7 +12,7 @@ pub(super) enum KeyFilesError {
     NoSuchRegion { region: Region, data_dir: PathBuf },
     #[error(
         "nothing was changed: choose the Region to back up with --region; the cluster has {}",
-        super::join_names(available)
+        crate::join_names(available)
     )]
     RegionRequired { available: Vec<Region> },
     #[error("nothing was changed: {} is a backup of {found}, not of \

@@ -12,12 +12,12 @@ use keyrum_state::recovery::{KEY_VIEWS_MAX, KeyView, MemberView};
 use keyrum_types::{KeyState, Region};
 
 use super::Removal;
-use crate::Failure;
+use crate::{Failure, join_names};
 
 /// Returns the text that lists the lost keys and the affected multi-Region keys. `first` is the cluster's first Region
 /// after the removal.
 pub(super) fn describe(affected: &AffectedKeys, removal: &Removal, first: &Region) -> Result<String, Failure> {
-    let mut text = format!("Removing {} cannot be undone:\n", super::join_names(&removal.regions));
+    let mut text = format!("Removing {} cannot be undone:\n", join_names(&removal.regions));
     for region in &removal.regions {
         let count = affected.own_keys.get(region).map_or_else(|| "an unknown number".to_owned(), u64::to_string);
         writeln!(
@@ -49,7 +49,7 @@ pub(super) fn describe(affected: &AffectedKeys, removal: &Removal, first: &Regio
         writeln!(
             text,
             "- Changes that had not reached another Region are lost. With --lost, you attest that no node of {} runs.",
-            super::join_names(&removal.regions)
+            join_names(&removal.regions)
         )?;
     }
     writeln!(text, "- {first} will be the first Region, which manages the identities and receives unsigned requests.")?;
