@@ -6,9 +6,9 @@
 //! | Resource | Consumer |
 //! |---|---|
 //! | `aws_s3_bucket` | The *owner*, with the ARN `arn:aws:s3:::orders` |
-//! | `aws_s3_bucket_server_side_encryption_configuration` | A *part* with that ARN and a key |
-//! | `aws_s3_bucket_replication_configuration` | A part with that ARN and a [`Link`] for each rule |
-//! | `aws_s3_bucket_policy` | A part with that ARN and a policy |
+//! | `aws_s3_bucket_server_side_encryption_configuration` | A *fragment* with that ARN and a key |
+//! | `aws_s3_bucket_replication_configuration` | A fragment with that ARN and a [`Link`] for each rule |
+//! | `aws_s3_bucket_policy` | A fragment with that ARN and a policy |
 //!
 //! [`Consumer::merged`] turns them into one consumer, whichever files they are in.
 //!
@@ -55,13 +55,14 @@ pub struct Consumer {
     pub account: AccountId,
     /// The Region, or `None` if the file does not show it. It is never inferred from a key.
     pub region: Option<Region>,
-    /// The ARN by which links and parts name it. It is `None` for [`Row::Regional`] and [`Row::Other`], and for a part
-    /// whose owner the file does not show.
+    /// The ARN by which links and fragments name it. It is `None` for [`Row::Regional`] and [`Row::Other`], and for a
+    /// fragment whose owner the file does not show.
     pub arn: Option<String>,
     /// How much of the ARN Keyrum has invented.
     pub invented: Invented,
     /// Whether it only configures the consumer with its ARN. After [`Consumer::merged`], no file defines that owner.
-    pub is_part: bool,
+    #[serde(rename = "is_part")]
+    pub is_fragment: bool,
     /// The key of its data. For a bucket, that is the default key of new objects.
     pub key: Key,
     /// Whether a bucket has an S3 Bucket Key. `Known(false)` for other rows.
@@ -143,7 +144,7 @@ impl<T> Shown<T> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Key {
-    /// The resource does not decide it. That is so for most parts, and for a consumer that has only mentions.
+    /// The resource does not decide it. That is so for most fragments, and for a consumer that has only mentions.
     Unstated,
     /// No key in the account: the data is unencrypted, or under SSE-S3 or an AWS owned key.
     None,
@@ -158,7 +159,7 @@ pub enum Key {
 /// A connection from a consumer to the other end of a copy.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Link {
-    /// The logical ID or Terraform address of the resource that declares it, which may be a part.
+    /// The logical ID or Terraform address of the resource that declares it, which may be a fragment.
     pub address: String,
     /// The place in a file.
     pub source: Option<Source>,
@@ -267,7 +268,7 @@ impl Consumer {
             region: None,
             arn: None,
             invented: Invented::Nothing,
-            is_part: false,
+            is_fragment: false,
             key: Key::Unstated,
             bucket_key: Shown::Known(false),
             is_dual_layer: false,
@@ -279,12 +280,15 @@ impl Consumer {
 
     /// Merges the consumers of all files, so that each row and ARN has one.
     ///
-    /// A part's key, policy and replication rules replace the owner's, which a refresh may have left stale. A replica or
-    /// group that both declare appears once. The policy of a table's replica moves to its [`Replica`]. Parts without an
-    /// owner merge into the first of them, whose key is [`Key::Unstated`] unless one of them has a key.
+    /// A fragment's key, policy and replication rules replace the owner's, which a refresh may have left stale. A
+    /// replica or group that both declare appears once. The policy of a table's replica moves to its [`Replica`].
+    /// Fragments without an owner merge into the first of them, whose key is [`Key::Unstated`] unless one of them has a
+    /// key.
     pub fn merged<'c>(consumers: impl IntoIterator<Item = &'c Self>) -> Vec<Self> {
-        let (parts, owners): (Vec<&Self>, Vec<&Self>) = consumers.into_iter().partition(|consumer| consumer.is_part);
-        let (policies, parts): (Vec<&Self>, Vec<&Self>) = parts.into_iter().partition(|part| part.is_table_policy());
+        let (fragments, owners): (Vec<&Self>, Vec<&Self>) =
+            consumers.into_iter().partition(|consumer| consumer.is_fragment);
+        let (policies, fragments): (Vec<&Self>, Vec<&Self>) =
+            fragments.into_iter().partition(|fragment| fragment.is_table_policy());
 
         let mut merged: Vec<Self> = Vec::new();
         let mut indexes: BTreeMap<(Row, String), usize> = BTreeMap::new();
@@ -296,24 +300,24 @@ impl Consumer {
                 None => merged.push(consumer.clone()),
             }
             // A policy may name its secret without the ARN's suffix.
-            if let (Row::Secret, false, Some(arn)) = (consumer.row, consumer.is_part, &consumer.arn)
+            if let (Row::Secret, false, Some(arn)) = (consumer.row, consumer.is_fragment, &consumer.arn)
                 && let Some((start, _)) = arn.rsplit_once('-')
             {
                 indexes.entry((Row::Secret, start.to_owned())).or_insert(index);
             }
         };
-        for consumer in owners.into_iter().chain(parts) {
+        for consumer in owners.into_iter().chain(fragments) {
             add(&mut merged, consumer);
         }
 
         let replicas = Self::replicas_of_tables(&merged);
-        for part in policies {
-            if let Some(&(table, link)) = part.arn.as_ref().and_then(|arn| replicas.get(arn))
+        for fragment in policies {
+            if let Some(&(table, link)) = fragment.arn.as_ref().and_then(|arn| replicas.get(arn))
                 && let Peer::Replica(replica) = &mut merged[table].links[link].peer
             {
-                replica.policy.clone_from(&part.policy);
+                replica.policy.clone_from(&fragment.policy);
             } else {
-                add(&mut merged, part);
+                add(&mut merged, fragment);
             }
         }
         merged
@@ -345,26 +349,26 @@ impl Consumer {
         replicas
     }
 
-    /// Adds what a part, or another file's version of this consumer, states.
-    fn absorb(&mut self, part: &Self) {
-        if part.key != Key::Unstated {
-            self.key = part.key.clone();
-            self.bucket_key = part.bucket_key.clone();
-            self.is_dual_layer = part.is_dual_layer;
+    /// Adds what a fragment, or another file's version of this consumer, states.
+    fn absorb(&mut self, fragment: &Self) {
+        if fragment.key != Key::Unstated {
+            self.key = fragment.key.clone();
+            self.bucket_key = fragment.bucket_key.clone();
+            self.is_dual_layer = fragment.is_dual_layer;
         }
-        if part.policy.is_some() {
-            self.policy.clone_from(&part.policy);
+        if fragment.policy.is_some() {
+            self.policy.clone_from(&fragment.policy);
         }
         if self.region.is_none() {
-            self.region.clone_from(&part.region);
+            self.region.clone_from(&fragment.region);
         }
 
         // A bucket has one replication configuration, also if all of its rules are disabled.
-        if part.resource_type == "aws_s3_bucket_replication_configuration" {
+        if fragment.resource_type == "aws_s3_bucket_replication_configuration" {
             self.links.clear();
         }
-        self.links.retain(|own| !part.links.iter().any(|link| link.peer.is_same_end(&own.peer)));
-        self.links.extend(part.links.iter().cloned());
+        self.links.retain(|own| !fragment.links.iter().any(|link| link.peer.is_same_end(&own.peer)));
+        self.links.extend(fragment.links.iter().cloned());
     }
 }
 

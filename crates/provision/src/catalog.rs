@@ -17,7 +17,7 @@ use keyrum_types::{AccountId, Region};
 use serde_json::{Map, Value, json};
 
 use crate::position::Position;
-use crate::skip::{Part, Skip, Unknown};
+use crate::skip::{Setting, Skip, Unknown};
 use crate::target::Target;
 
 // The resource types. Those of Terraform and of an export are translated to these.
@@ -48,7 +48,7 @@ pub struct Catalog {
     pub unknown_principals: BTreeMap<String, Position>,
     /// The digest of each file that was read.
     pub(crate) digests: Digests,
-    /// The stacks' inventory's entries that say which roles can be assumed. They are set once all files have been read.
+    /// The inventory's entries that say which roles can be assumed. They are set once all files have been read.
     pub(crate) role_entries: Vec<keyrum_state::StackResource>,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Giver {
     pub(crate) stack: usize,
     /// The ARN of the role, user or key.
     pub(crate) owner: String,
-    pub(crate) part: Part,
+    pub(crate) setting: Setting,
 }
 
 /// The name, Region and account of a *root stack*, which is CloudFormation's term for one that is not nested in

@@ -81,7 +81,7 @@ fn mark_possible_peers(consumers: &mut [(usize, Consumer)], cause: GapCause) {
         }
     }
 
-    for (_, owner) in consumers.iter_mut().filter(|(_, consumer)| !consumer.is_part) {
+    for (_, owner) in consumers.iter_mut().filter(|(_, consumer)| !consumer.is_fragment) {
         let is_uncopied = owner.arn.as_ref().is_some_and(|arn| encrypted.contains(arn) && !linked.contains(arn));
         let may_be_peer = matches!(owner.row, Row::Bucket | Row::Database | Row::DocumentDb)
             && origins.iter().any(|(row, region)| *row == owner.row && *region != owner.region);
@@ -96,19 +96,20 @@ fn add_unknown_link(owner: &mut Consumer, cause: GapCause) {
     owner.links.push(Link { address: owner.address.clone(), source: owner.source.clone(), peer });
 }
 
-/// Makes an owner's key, policy or links unknown if a part with an unknown owner may set them. Without that, a plan's
-/// bucket would look unencrypted or uncopied.
+/// Makes an owner's key, policy or links unknown if a fragment with an unknown owner may set them. Without that, a
+/// plan's bucket would look unencrypted or uncopied.
 fn mark_possible_owners(consumers: &mut Vec<(usize, Consumer)>, cause: GapCause) {
-    let is_stray = |part: &Consumer| part.is_part && part.arn.is_none();
+    let is_stray = |fragment: &Consumer| fragment.is_fragment && fragment.arn.is_none();
     let places_where = |states: fn(&Consumer) -> bool| {
-        let parts = consumers.iter().map(|(_, part)| part).filter(|part| is_stray(part) && states(part));
-        BTreeSet::from_iter(parts.map(|part| (part.row, part.region.clone())))
+        let fragments =
+            consumers.iter().map(|(_, fragment)| fragment).filter(|fragment| is_stray(fragment) && states(fragment));
+        BTreeSet::from_iter(fragments.map(|fragment| (fragment.row, fragment.region.clone())))
     };
-    let keys = places_where(|part| !matches!(part.key, Key::Unstated | Key::None));
-    let policies = places_where(|part| part.policy.is_some());
-    let links = places_where(|part| !part.links.is_empty());
+    let keys = places_where(|fragment| !matches!(fragment.key, Key::Unstated | Key::None));
+    let policies = places_where(|fragment| fragment.policy.is_some());
+    let links = places_where(|fragment| !fragment.links.is_empty());
 
-    for (_, consumer) in consumers.iter_mut().filter(|(_, consumer)| !consumer.is_part) {
+    for (_, consumer) in consumers.iter_mut().filter(|(_, consumer)| !consumer.is_fragment) {
         let places = [(consumer.row, consumer.region.clone()), (consumer.row, None)];
         let is_in = |marked: &BTreeSet<_>| places.iter().any(|place| marked.contains(place));
         if is_in(&keys) && consumer.key == Key::None {
@@ -122,11 +123,11 @@ fn mark_possible_owners(consumers: &mut Vec<(usize, Consumer)>, cause: GapCause)
         }
     }
 
-    // It is unknown whose key such a part has, and so whether that data is copied. A plan's apply also shows which key the
-    // owner of a link has.
-    for (_, part) in consumers.iter_mut().filter(|(_, part)| is_stray(part)) {
-        if matches!(part.key, Key::Named(_)) || (cause == GapCause::KnownAfterApply && !part.links.is_empty()) {
-            part.key = Key::Unknown(cause);
+    // It is unknown whose key such a fragment has, and so whether that data is copied. A plan's apply also shows which
+    // key the owner of a link has.
+    for (_, fragment) in consumers.iter_mut().filter(|(_, fragment)| is_stray(fragment)) {
+        if matches!(fragment.key, Key::Named(_)) || (cause == GapCause::KnownAfterApply && !fragment.links.is_empty()) {
+            fragment.key = Key::Unknown(cause);
         }
     }
     consumers.retain(|(_, it)| !is_stray(it) || !it.links.is_empty() || matches!(it.key, Key::Unknown(_)));

@@ -17,7 +17,7 @@ use twox_hash::XxHash3_128;
 
 use crate::catalog::Giver;
 use crate::position::Position;
-use crate::skip::Part;
+use crate::skip::Setting;
 
 /// The placeholder for the creation time, which `install` sets.
 const UNSET: UnixMillis = UnixMillis(0);
@@ -92,7 +92,7 @@ pub(crate) struct Holder<D> {
     /// The groups of a user, each with the place that adds the user to it.
     pub(crate) groups: BTreeMap<HolderName, D>,
     /// The policies that a flattened user has only from a group, each with that group and the policy's name there.
-    pub(crate) inherited: BTreeMap<Part, (HolderName, Part)>,
+    pub(crate) inherited: BTreeMap<Setting, (HolderName, Setting)>,
 }
 
 /// The properties of a role, user or group, apart from its policies.
@@ -152,10 +152,10 @@ impl CopyNames {
         format!("{name:.kept_chars$}{hash}")
     }
 
-    /// Returns the part of a member that stands for a part of its group.
-    pub(crate) fn part(self, group_arn: &str, part: &Part) -> Part {
-        match part {
-            Part::InlinePolicy(Some(policy)) => Part::InlinePolicy(Some(self.name(group_arn, policy, |_| false))),
+    /// Returns the setting of a member that stands for a setting of its group.
+    pub(crate) fn setting(self, group_arn: &str, setting: &Setting) -> Setting {
+        match setting {
+            Setting::InlinePolicy(Some(policy)) => Setting::InlinePolicy(Some(self.name(group_arn, policy, |_| false))),
             other => other.clone(),
         }
     }
@@ -170,15 +170,15 @@ pub(crate) fn flatten<D: Clone>(holders: &Holders<D>, names: CopyNames) -> Holde
         for (group_name, group) in holder.groups.keys().map(|name| (name, &holders[name])) {
             all.attached.extend(group.attached.clone());
             for arn in group.attached.keys().filter(|arn| !holder.attached.contains_key(*arn)) {
-                let part = Part::AttachedPolicy(Some(arn.clone()));
-                all.inherited.insert(part.clone(), (group_name.clone(), part));
+                let setting = Setting::AttachedPolicy(Some(arn.clone()));
+                all.inherited.insert(setting.clone(), (group_name.clone(), setting));
             }
 
             // Of two policies with one shortened name, the last has always had that name.
             for (policy, document) in group.inline.iter().rev() {
                 let copy = names.name(&group.arn, policy, |name| all.inline.contains_key(name));
-                let original = (group_name.clone(), Part::InlinePolicy(Some(policy.clone())));
-                all.inherited.insert(Part::InlinePolicy(Some(copy.clone())), original);
+                let original = (group_name.clone(), Setting::InlinePolicy(Some(policy.clone())));
+                all.inherited.insert(Setting::InlinePolicy(Some(copy.clone())), original);
                 all.inline.insert(copy, document.clone());
             }
         }
@@ -216,10 +216,10 @@ impl<D> Holder<D> {
     }
 
     /// Returns the place that gives the holder one of its policies.
-    pub(crate) fn definition_of(&self, part: &Part) -> Option<&D> {
-        match part {
-            Part::InlinePolicy(Some(name)) => self.inline.get(name).map(|policy| &policy.definition),
-            Part::AttachedPolicy(Some(arn)) => self.attached.get(arn),
+    pub(crate) fn definition_of(&self, setting: &Setting) -> Option<&D> {
+        match setting {
+            Setting::InlinePolicy(Some(name)) => self.inline.get(name).map(|policy| &policy.definition),
+            Setting::AttachedPolicy(Some(arn)) => self.attached.get(arn),
             _ => None,
         }
     }
@@ -232,14 +232,18 @@ impl<D> Holder<D> {
     /// Returns the givers of a flattened holder's policies. `own` is the holder before [`flatten`]. An inherited policy
     /// also depends on the stack that adds the holder to that group.
     pub(crate) fn givers(&self, own: &Self, stack: impl Fn(&D) -> usize) -> Vec<Giver> {
-        let inline = self.inline.keys().map(|name| Part::InlinePolicy(Some(name.clone())));
-        let attached = self.attached.keys().map(|arn| Part::AttachedPolicy(Some(arn.clone())));
+        let inline = self.inline.keys().map(|name| Setting::InlinePolicy(Some(name.clone())));
+        let attached = self.attached.keys().map(|arn| Setting::AttachedPolicy(Some(arn.clone())));
 
         let mut givers = Vec::new();
-        for part in inline.chain(attached) {
-            let membership = self.inherited.get(&part).and_then(|(group, _)| self.groups.get(group));
-            let places = own.definition_of(&part).or(self.definition_of(&part)).into_iter().chain(membership);
-            givers.extend(places.map(|it| Giver { stack: stack(it), owner: self.arn.clone(), part: part.clone() }));
+        for setting in inline.chain(attached) {
+            let membership = self.inherited.get(&setting).and_then(|(group, _)| self.groups.get(group));
+            let places = own.definition_of(&setting).or(self.definition_of(&setting)).into_iter().chain(membership);
+            givers.extend(places.map(|it| Giver {
+                stack: stack(it),
+                owner: self.arn.clone(),
+                setting: setting.clone(),
+            }));
         }
         givers
     }

@@ -61,7 +61,7 @@ mod rebinding;
 mod regions;
 mod stored_notes;
 mod suspension;
-mod unknown_parts;
+mod unknown_settings;
 mod unrecorded;
 
 /// How to install.
@@ -143,7 +143,7 @@ pub(crate) async fn run(
     let mut summary = creation.summary(&regions.states, keys_created);
     if let Some(wanted) = &description.organization {
         let stored = regions.home_state().organization();
-        let (wanted, gaps) = unknown_parts::fill_in_organization(wanted, stored, &description.catalog);
+        let (wanted, gaps) = unknown_settings::fill_in_organization(wanted, stored, &description.catalog);
         inventory.notes.of_organization = gaps;
         let installed = organization::install(&wanted, &description.catalog, regions.home, options.scope).await;
         summary += &installed.map_err(|error| failed(error.to_string()))?;

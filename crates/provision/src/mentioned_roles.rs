@@ -77,7 +77,7 @@ impl MentionedRoles {
         self.scan(&serde_json::to_string(value).unwrap_or_default());
     }
 
-    /// Returns the stacks' inventory's entries for each account in which `description` defines or mentions a role.
+    /// Returns the inventory's entries for each account in which `description` defines or mentions a role.
     pub(crate) fn into_entries(mut self, description: &Description) -> Vec<StackResource> {
         self.scan_values(description);
         let mut defined = BTreeSet::new();

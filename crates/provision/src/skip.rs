@@ -48,8 +48,8 @@ pub(crate) enum Kept {
     Resource(String),
     /// All resources whose ARNs have this start.
     ResourcesFrom(String),
-    /// One part of the key, role or user with this ARN. Its other parts are updated.
-    Part(String, Part),
+    /// One setting of the key, role or user with this ARN. Its other settings are updated.
+    Setting(String, Setting),
     /// The resource of a stack with this logical ID.
     Declaration(Target, String),
     /// The resources of a stack whose logical IDs have this start, as those of a module do.
@@ -60,9 +60,9 @@ pub(crate) enum Kept {
     ControlPolicy(String, Vec<String>),
 }
 
-/// A part of a key, role or user whose value the files do not show.
+/// A setting of a key, role or user whose value the files do not show.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
+pub(crate) enum Setting {
     KeyPolicy,
     KeyState,
     /// The grant with this hexadecimal ID, or any.
@@ -158,8 +158,8 @@ impl Skip {
 pub(crate) struct Unknown {
     resources: BTreeSet<String>,
     arn_starts: Vec<String>,
-    /// The parts of keys, roles and users, by ARN.
-    pub(crate) parts: BTreeMap<String, BTreeSet<Part>>,
+    /// The settings of keys, roles and users, by ARN.
+    pub(crate) settings: BTreeMap<String, BTreeSet<Setting>>,
     declarations: Vec<(Target, String)>,
     declaration_starts: Vec<(Target, String)>,
     pub(crate) stacks: Vec<Target>,
@@ -172,7 +172,7 @@ impl Unknown {
         match kept {
             Kept::Resource(arn) => _ = self.resources.insert(arn),
             Kept::ResourcesFrom(start) => self.arn_starts.push(start),
-            Kept::Part(arn, part) => _ = self.parts.entry(arn).or_default().insert(part),
+            Kept::Setting(arn, setting) => _ = self.settings.entry(arn).or_default().insert(setting),
             Kept::Declaration(stack, id) => self.declarations.push((stack, id)),
             Kept::DeclarationsFrom(stack, start) => self.declaration_starts.push((stack, start)),
             Kept::Stack(stack) => self.stacks.push(stack),
@@ -181,11 +181,12 @@ impl Unknown {
     }
 
     pub(crate) fn append(&mut self, other: Self) {
-        let Self { resources, arn_starts, parts, declarations, declaration_starts, stacks, control_policies } = other;
+        let Self { resources, arn_starts, settings, declarations, declaration_starts, stacks, control_policies } =
+            other;
         self.resources.extend(resources);
         self.arn_starts.extend(arn_starts);
-        for (arn, parts) in parts {
-            self.parts.entry(arn).or_default().extend(parts);
+        for (arn, settings) in settings {
+            self.settings.entry(arn).or_default().extend(settings);
         }
         self.declarations.extend(declarations);
         self.declaration_starts.extend(declaration_starts);
@@ -200,7 +201,7 @@ impl Unknown {
 
     /// Returns the ARNs of the resources that are unknown, wholly or in part.
     pub(crate) fn arns(&self) -> impl Iterator<Item = &String> {
-        self.resources.iter().chain(self.parts.keys())
+        self.resources.iter().chain(self.settings.keys())
     }
 
     /// Returns whether an account may have any further roles, because an export, a stack or a module cannot be read.

@@ -91,7 +91,7 @@ impl Join {
     }
 
     fn add_consumer(&mut self, consumer: &Consumer) -> usize {
-        let is_undefined = consumer.is_part && consumer.key == Key::Unstated;
+        let is_undefined = consumer.is_fragment && consumer.key == Key::Unstated;
         let policy = consumer.policy.as_ref().map(parse_policy);
         // A bucket's policy can make its writers ask for another key than the default.
         let required = policy.as_ref().and_then(Shown::known).and_then(|policy| policy.required_key.as_ref());

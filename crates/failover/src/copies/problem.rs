@@ -140,7 +140,7 @@ pub(super) fn give_own_key(region: &Region) -> String {
 }
 
 impl End {
-    /// Returns the end's name in a sentence. One that only a part configures is named by its ARN.
+    /// Returns the end's name in a sentence. One that only a fragment configures is named by its ARN.
     fn title(&self) -> String {
         match (self.arn.as_str(), &self.source) {
             ("", Some(_)) => format!("the resource that {} configures", self.name),

@@ -78,7 +78,7 @@ struct Consumers<'c> {
     /// The key's ends and those that have their data, by the data actions of their service.
     ends: Vec<(DataActions, Vec<&'c End>)>,
     /// Whether an end's policy is unknown, or a further end may have the key. Either may explain any permission.
-    has_unknown_part: bool,
+    has_unknown_value: bool,
     /// Whether `--defer-unknown` leaves such a value to a later check.
     is_deferred: bool,
     /// The names of the consumers' services.
@@ -157,13 +157,13 @@ impl<'s> KeyCheck<'s> {
                 unknown.insert(*cause);
             }
         }
-        let has_unknown_part = !unknown.is_empty();
+        let has_unknown_value = !unknown.is_empty();
         let is_deferred = self.outage.selection.defers_unknown && unknown.contains(&GapCause::KnownAfterApply);
 
         let of_row = |row| (actions_of(row), ends.iter().copied().filter(|end| end.row == row).collect());
         Consumers {
             ends: ROWS_WITH_USERS.map(of_row).into(),
-            has_unknown_part,
+            has_unknown_value,
             is_deferred,
             services,
             regional_actions,
@@ -257,7 +257,7 @@ impl<'s> KeyCheck<'s> {
         let is_known = is_named
             && side.standing() == Standing::User
             && side.actor.policies == Policies::Known
-            && !consumers.has_unknown_part;
+            && !consumers.has_unknown_value;
         let mut by_access = BTreeMap::<_, Vec<_>>::new();
         for member in members(principal) {
             by_access.entry(self.access_to_consumers(&member, consumers)).or_default().push(member);

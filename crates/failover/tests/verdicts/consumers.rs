@@ -38,7 +38,7 @@ pub(crate) fn new_consumer(line: &mut Line<'_>) -> Note {
     Note::Consumer(Box::new(Consumer {
         region: (region != "unknown").then(|| parse(region)),
         arn: (!matches!(row, Row::Regional | Row::Other)).then(|| format!("arn:aws:{service}:{resource}")),
-        is_part: key == Key::Unstated && !matches!(row, Row::Regional | Row::Other),
+        is_fragment: key == Key::Unstated && !matches!(row, Row::Regional | Row::Other),
         key,
         bucket_key: Shown::Known(line.option("bucket-key").is_some_and(parse)),
         mentions: line.list("mentions").iter().map(|name| mention(name)).collect(),

@@ -40,7 +40,7 @@ impl Resource<'_> {
     pub(crate) fn as_referent(&self) -> Option<(Referent, String)> {
         let unknowns = Unknowns { cause: GapCause::NotLoaded, resolve: &|_, _| None };
         let reader = Reader::new(self, unknowns)?;
-        match (reader.shape.is_part(), reader.shape.has(Field::Name)) {
+        match (reader.shape.is_fragment(), reader.shape.has(Field::Name)) {
             (_, false) => None,
             (true, true) => Some((Referent::Group, reader.name())),
             (false, true) => Some((Referent::End, reader.identity().0?)),
@@ -75,18 +75,18 @@ impl<'a> Reader<'a> {
         Some(Self { resource, shape, fields: Fields { values: resource.values, paths: shape.fields, unknowns } })
     }
 
-    /// Returns the owner or the parts that the resource is, and the secret with its password.
+    /// Returns the owner or the fragments that the resource is, and the secret with its password.
     pub(super) fn ends(&self) -> Vec<Consumer> {
         if self.shape.store.row == Row::Regional
             || self.fields.is_set(Field::Cluster)
             || self.shape.has(Field::ObjectKey)
         {
             Vec::new()
-        } else if self.shape.has(Field::Parts) {
-            let blocks = self.fields.blocks(Field::Parts, self.shape.block_fields);
-            blocks.filter(|block| block.is_set(Field::Target)).flat_map(|block| self.parts(block)).collect()
-        } else if self.shape.is_part() {
-            self.parts(self.fields)
+        } else if self.shape.has(Field::Fragments) {
+            let blocks = self.fields.blocks(Field::Fragments, self.shape.block_fields);
+            blocks.filter(|block| block.is_set(Field::Target)).flat_map(|block| self.fragments(block)).collect()
+        } else if self.shape.is_fragment() {
+            self.fragments(self.fields)
         } else {
             [self.owner()].into_iter().chain(self.password_secret()).collect()
         }
@@ -141,26 +141,26 @@ impl<'a> Reader<'a> {
         owner
     }
 
-    /// Returns a part for each owner that some fields name.
-    fn parts(&self, fields: Fields<'_>) -> Vec<Consumer> {
+    /// Returns a fragment for each owner that some fields name.
+    fn fragments(&self, fields: Fields<'_>) -> Vec<Consumer> {
         let mut owners = Vec::from_iter(fields.texts(Field::Owner).map(|name| self.arn_of(name.known()?)));
         let is_group = self.shape.has(Field::Name);
         if owners.is_empty() && !is_group {
             owners.push(None);
         }
 
-        let part_of = |arn| {
-            let mut part = Consumer { is_part: true, ..self.consumer(fields, arn) };
+        let fragment_of = |arn| {
+            let mut fragment = Consumer { is_fragment: true, ..self.consumer(fields, arn) };
             if is_group {
-                part.links.push(self.link(Peer::Group(self.name())));
+                fragment.links.push(self.link(Peer::Group(self.name())));
             }
             // The Region of a replica or a group is not that of its owner.
-            if part.arn.is_none() && (is_group || self.shape.has(Field::ReplicaKey)) {
-                part.region = None;
+            if fragment.arn.is_none() && (is_group || self.shape.has(Field::ReplicaKey)) {
+                fragment.region = None;
             }
-            part
+            fragment
         };
-        owners.into_iter().map(part_of).collect()
+        owners.into_iter().map(fragment_of).collect()
     }
 
     fn password_secret(&self) -> Option<Consumer> {

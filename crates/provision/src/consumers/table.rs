@@ -14,12 +14,12 @@ use super::property::{Property, letters};
 /// What a value means.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Field {
-    /// The resource's own name. For a part, that is the name of the group that its owners form.
+    /// The resource's own name. For a fragment, that is the name of the group that its owners form.
     Name,
-    /// The name or ARN of each resource that this one configures, which makes it a *part*.
+    /// The name or ARN of each resource that this one configures, which makes it a *fragment*.
     Owner,
-    /// Blocks that are each a part.
-    Parts,
+    /// Blocks that are each a fragment.
+    Fragments,
     /// The cluster of a database instance, which then has no data of its own.
     Cluster,
     /// A copy of the owner's key, which would otherwise count as a mention.
@@ -84,7 +84,7 @@ pub(crate) struct Shape {
     types: &'static [&'static str],
     pub(super) store: Store,
     pub(super) fields: Paths,
-    /// The paths within each block of `Parts`, `Replicas` or `Rules`.
+    /// The paths within each block of `Fragments`, `Replicas` or `Rules`.
     pub(super) block_fields: Paths,
 }
 
@@ -286,8 +286,8 @@ const SHAPES: &[Shape] = &[
         (DataKey, "EncryptionKeyArn"),
     ]),
     shape(VAULT, &["AWS::Backup::BackupPlan", "aws_backup_plan", "awscc_backup_backup_plan"], &[
-        (Parts, "rule"),
-        (Parts, "BackupPlan.BackupPlanRule"),
+        (Fragments, "rule"),
+        (Fragments, "BackupPlan.BackupPlanRule"),
     ]).with_blocks(&[
         (Owner, "target_vault_name"),
         (Owner, "TargetBackupVault"),
@@ -370,15 +370,15 @@ impl Shape {
     }
 
     /// Returns whether the resource only configures others.
-    pub(crate) fn is_part(&self) -> bool {
-        self.has(Owner) || self.has(Parts)
+    pub(crate) fn is_fragment(&self) -> bool {
+        self.has(Owner) || self.has(Fragments)
     }
 
     /// Returns the paths of all fields, from the top of the resource.
     pub(super) fn paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
         for (field, path) in self.fields {
-            if matches!(field, Parts | Replicas | Rules) {
+            if matches!(field, Fragments | Replicas | Rules) {
                 paths.extend(self.block_fields.iter().map(|(_, inner)| format!("{path}.{inner}")));
             } else {
                 paths.push((*path).to_owned());

@@ -128,10 +128,11 @@ fn replication(status: &str) -> Value {
     json!({ "bucket": "a", "role": ROLE, "rule": [rule] })
 }
 
-/// Catches a setting that only one format reads, and a stale attribute of a bucket that wins over a part in another file.
+/// Catches a setting that only one format reads, and a stale attribute of a bucket that wins over a fragment in another
+/// file.
 #[test]
 fn a_bucket_is_the_same_in_a_state_and_a_template() {
-    let parts = |status| {
+    let fragments = |status| {
         let key = json!({ "bucket": "a", "rule": encryption("aws:kms:dsse", US_KEY) });
         state(&[
             ("aws_s3_bucket_server_side_encryption_configuration.a", key),
@@ -163,9 +164,9 @@ fn a_bucket_is_the_same_in_a_state_and_a_template() {
         "!stale",
     ];
     check(&[stack], "A", &expected);
-    check(&[parts("Enabled"), owner()], "aws_s3_bucket.a", &expected);
+    check(&[fragments("Enabled"), owner()], "aws_s3_bucket.a", &expected);
     check(
-        &[owner(), parts("Disabled")],
+        &[owner(), fragments("Disabled")],
         "aws_s3_bucket.a",
         &["peer:{disabled:", "!destination", "!bucket:arn:aws:s3:::stale"],
     );
@@ -452,7 +453,7 @@ fn a_plan_follows_the_references_of_any_resource() {
 
 /// Catches a plan that deletes a bucket's replication, but passes because the bucket still repeats the rule.
 #[test]
-fn a_deleted_part_takes_its_setting_from_the_owner() {
+fn a_deleted_fragment_takes_its_setting_from_the_owner() {
     let kept = json!({ "actions": ["no-op"], "after": refreshed_bucket() });
     let deleted = json!({ "actions": ["delete"], "before": replication("Enabled") });
     let changes = [

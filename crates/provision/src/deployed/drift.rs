@@ -17,13 +17,13 @@ use crate::description::WantedState;
 use crate::holders::HolderKind;
 use crate::skip::Skip;
 
-/// The parts of a resource that can decide a request, by their names in a sentence.
-type Parts = BTreeMap<String, Part>;
+/// The settings of a resource that can decide a request, by their names in a sentence.
+type Settings = BTreeMap<String, Canonical>;
 
-/// One part of a resource, in a form in which equivalent parts are equal.
+/// One setting of a resource, in a form in which equivalent settings are equal.
 #[derive(PartialEq)]
-enum Part {
-    /// The part's name says everything, as for an alias.
+enum Canonical {
+    /// The setting's name says everything, as for an alias.
     Present,
     Arn(String),
     KeyState(WantedState),
@@ -63,8 +63,8 @@ impl Element {
 pub(super) fn add_gaps(all: &mut DeployedResources, exported: &DeployedResources) {
     let DeployedResources { keys, holders, policies, report, .. } = all;
     for (place, key) in keys.iter().filter(|(place, _)| exported.is_exported(&place.arn())) {
-        let parts = |key| key_parts(place, key, exported);
-        if let Some(reason) = difference(&parts(key), exported.keys.get(place).map(parts)) {
+        let settings = |key| key_settings(place, key, exported);
+        if let Some(reason) = difference(&settings(key), exported.keys.get(place).map(settings)) {
             report.skip(&key.definition, place.gap(GapKind::KeySettings, reason));
         }
     }
@@ -73,7 +73,7 @@ pub(super) fn add_gaps(all: &mut DeployedResources, exported: &DeployedResources
         let own = holder.entity.iter().map(|entity| &entity.definition);
         let mut definitions =
             own.chain(holder.inline.values().map(|policy| &policy.definition)).chain(holder.attached.values());
-        let reason = difference(&holder_parts(holder), exported.holders.get(name).map(holder_parts));
+        let reason = difference(&holder_settings(holder), exported.holders.get(name).map(holder_settings));
         if let (Some(definition), Some(reason)) = (definitions.next(), reason) {
             let principal = (name.kind != HolderKind::Group).then_some(holder.arn.as_str());
             report.skip(definition, Skip::permissions(principal, reason));
@@ -81,80 +81,82 @@ pub(super) fn add_gaps(all: &mut DeployedResources, exported: &DeployedResources
     }
 
     for (arn, policy) in policies.iter().filter(|(arn, _)| exported.is_exported(arn)) {
-        let parts = |document: &str| Parts::from_iter(meaning(document).map(|part| ("document".to_owned(), part)));
-        let other = exported.policies.get(arn).map(|other| parts(&other.document));
-        if let Some(reason) = difference(&parts(&policy.document), other) {
+        let settings =
+            |document: &str| Settings::from_iter(meaning(document).map(|setting| ("document".to_owned(), setting)));
+        let other = exported.policies.get(arn).map(|other| settings(&other.document));
+        if let Some(reason) = difference(&settings(&policy.document), other) {
             report.skip(&policy.definition, Skip::permissions(None, reason));
         }
     }
 }
 
-/// Returns the reason of a gap, unless the parts agree. `exported` is `None` if the export lacks the resource.
-fn difference(parts: &Parts, exported: Option<Parts>) -> Option<String> {
+/// Returns the reason of a gap, unless the settings agree. `exported` is `None` if the export lacks the resource.
+fn difference(settings: &Settings, exported: Option<Settings>) -> Option<String> {
     const REMEDY: &str = "refresh the state, or export the account again";
     let Some(exported) = exported else {
-        return (!parts.is_empty()).then(|| format!("a state has it, but the export does not; {REMEDY}"));
+        return (!settings.is_empty()).then(|| format!("a state has it, but the export does not; {REMEDY}"));
     };
 
-    let names = BTreeSet::from_iter(parts.keys().chain(exported.keys()).map(String::as_str));
-    let differing = Vec::from_iter(names.into_iter().filter(|name| parts.get(*name) != exported.get(*name)));
+    let names = BTreeSet::from_iter(settings.keys().chain(exported.keys()).map(String::as_str));
+    let differing = Vec::from_iter(names.into_iter().filter(|name| settings.get(*name) != exported.get(*name)));
     (!differing.is_empty())
         .then(|| format!("a state and the export disagree about its {}; {REMEDY}", differing.join(" and its ")))
 }
 
-fn key_parts(place: &KeyPlace, key: &Key, exported: &DeployedResources) -> Parts {
-    let mut parts = Parts::from([
-        ("key state".to_owned(), Part::KeyState(key.state)),
-        ("primary Region".to_owned(), Part::PrimaryRegion(key.primary_region.clone())),
-        ("tags".to_owned(), Part::Tags(key.tags.clone())),
+fn key_settings(place: &KeyPlace, key: &Key, exported: &DeployedResources) -> Settings {
+    let mut settings = Settings::from([
+        ("key state".to_owned(), Canonical::KeyState(key.state)),
+        ("primary Region".to_owned(), Canonical::PrimaryRegion(key.primary_region.clone())),
+        ("tags".to_owned(), Canonical::Tags(key.tags.clone())),
     ]);
-    parts.extend(key.policy.as_deref().and_then(meaning).map(|part| ("key policy".to_owned(), part)));
+    settings.extend(key.policy.as_deref().and_then(meaning).map(|setting| ("key policy".to_owned(), setting)));
 
     for alias in &key.aliases {
         if exported.is_exported(&alias_arn(&place.region, place.key.account, alias)) {
-            parts.insert(alias.to_string(), Part::Present);
+            settings.insert(alias.to_string(), Canonical::Present);
         }
     }
     for (id, grant) in &key.grants {
         let terms = &grant.terms;
         let constraints = &terms.constraints;
-        let part = Part::Grant {
+        let setting = Canonical::Grant {
             grantee: terms.grantee.clone(),
             operations: terms.operations.iter().map(|operation| operation.name()).collect(),
             context_equals: constraints.context_equals.clone().unwrap_or_default(),
             context_subset: constraints.context_subset.clone().unwrap_or_default(),
             source_arn: constraints.source_arn.clone(),
         };
-        parts.insert(format!("grant {id}"), part);
+        settings.insert(format!("grant {id}"), setting);
     }
-    parts
+    settings
 }
 
-fn holder_parts(holder: &Holder) -> Parts {
-    let mut parts = Parts::new();
+fn holder_settings(holder: &Holder) -> Settings {
+    let mut settings = Settings::new();
     if let Some(entity) = &holder.entity {
-        parts.insert("ARN".to_owned(), Part::Arn(holder.arn.clone()));
-        parts.insert("tags".to_owned(), Part::Tags(entity.tags.clone()));
-        parts.extend(entity.boundary_arn.clone().map(|arn| ("permissions boundary".to_owned(), Part::Arn(arn))));
+        settings.insert("ARN".to_owned(), Canonical::Arn(holder.arn.clone()));
+        settings.insert("tags".to_owned(), Canonical::Tags(entity.tags.clone()));
+        settings
+            .extend(entity.boundary_arn.clone().map(|arn| ("permissions boundary".to_owned(), Canonical::Arn(arn))));
     }
     for (name, policy) in &holder.inline {
-        parts.extend(meaning(&policy.document).map(|part| (format!("policy {name}"), part)));
+        settings.extend(meaning(&policy.document).map(|setting| (format!("policy {name}"), setting)));
     }
-    parts.extend(holder.attached.keys().map(|arn| (format!("attachment of {arn}"), Part::Present)));
-    parts.extend(holder.groups.keys().map(|group| (format!("group {}", group.name), Part::Present)));
-    parts
+    settings.extend(holder.attached.keys().map(|arn| (format!("attachment of {arn}"), Canonical::Present)));
+    settings.extend(holder.groups.keys().map(|group| (format!("group {}", group.name), Canonical::Present)));
+    settings
 }
 
 /// Returns a policy's statements about KMS in a form that ignores how they are written, or `None` if it has none. AWS
 /// rewrites a key policy, and Terraform keeps the configured text as long as the two are equivalent.
-fn meaning(policy: &str) -> Option<Part> {
+fn meaning(policy: &str) -> Option<Canonical> {
     let Some(document) = RawPolicy::parse(policy) else {
-        return Some(Part::UnreadablePolicy(policy.to_owned()));
+        return Some(Canonical::UnreadablePolicy(policy.to_owned()));
     };
     let about_kms = document.statements().filter(|statement| concerns_kms(*statement));
     let statements = BTreeSet::from_iter(about_kms.map(|statement| normalized(statement.json(), "")));
     let has_variables = document.supports_variables() && statements.iter().any(Element::has_variable);
-    if statements.is_empty() { None } else { Some(Part::Policy { statements, has_variables }) }
+    if statements.is_empty() { None } else { Some(Canonical::Policy { statements, has_variables }) }
 }
 
 /// Returns the member `name` of a statement, with its lists as sets.

@@ -27,7 +27,7 @@ use super::resources::{
 use crate::catalog::StackFormat;
 use crate::description::WantedState;
 use crate::holders::{HolderKind, HolderName, InlinePolicy};
-use crate::skip::{Harmless, Kept, Part, Skip};
+use crate::skip::{Harmless, Kept, Setting, Skip};
 use crate::target::Target;
 
 mod format;
@@ -287,7 +287,7 @@ fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, deploye
         Ok(key) => key,
         Err(cause) => {
             // A state may define the key, but does not have all of its grants.
-            let kept = [Kept::Resource(place.arn()), Kept::Part(place.arn(), Part::Grant(None))];
+            let kept = [Kept::Resource(place.arn()), Kept::Setting(place.arn(), Setting::Grant(None))];
             return report
                 .skip(at, place.gap(GapKind::Key, format!("it is not loaded, because {cause}")).keeping(kept));
         }
@@ -301,13 +301,13 @@ fn collect_key(exported: &ExportedKey, at: &Definition, region: &Region, deploye
     }
 
     // `keys` reports a missing policy.
-    for (is_absent, what, operation, part) in [
-        (exported.grants.is_none(), "grants", "ListGrants", Part::Grant(None)),
-        (lacks_tags, "tags", "ListResourceTags", Part::Tags),
+    for (is_absent, what, operation, setting) in [
+        (exported.grants.is_none(), "grants", "ListGrants", Setting::Grant(None)),
+        (lacks_tags, "tags", "ListResourceTags", Setting::Tags),
     ] {
         if is_absent {
             let reason = format!("its {what} are unknown, because {}", why_absent(operation, &exported.unreadable));
-            report.skip(at, place.gap(GapKind::KeySettings, reason).keeping([Kept::Part(place.arn(), part)]));
+            report.skip(at, place.gap(GapKind::KeySettings, reason).keeping([Kept::Setting(place.arn(), setting)]));
         }
     }
     for grant in exported.grants.iter().flatten() {

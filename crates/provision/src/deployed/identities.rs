@@ -18,7 +18,7 @@ use crate::catalog::{Giver, MANAGED_POLICY, ROLE, USER};
 use crate::description::Description;
 use crate::holders::{CopyNames, HolderKind, HolderName, Holders, InlinePolicy, flatten};
 use crate::position::Position;
-use crate::skip::{Harmless, Kept, Part, Skip};
+use crate::skip::{Harmless, Kept, Setting, Skip};
 
 /// Returns the deployed managed policies, users and roles, in this order. Adds to the catalog of `templates` which of
 /// their stacks give policies to the members of their groups.
@@ -49,7 +49,7 @@ pub(super) fn build(deployed: &mut DeployedResources, templates: &mut Descriptio
         let mut of_templates = template_givers(&name, &holder, holders, template_holders);
         let resolved = builder.complete_policies(&name, &mut holder);
         for giver in givers.iter_mut().chain(&mut of_templates) {
-            if let Part::AttachedPolicy(Some(arn)) = &mut giver.part
+            if let Setting::AttachedPolicy(Some(arn)) = &mut giver.setting
                 && let Some(resolved) = resolved.get(arn)
             {
                 arn.clone_from(resolved);
@@ -81,7 +81,7 @@ fn template_givers(
     templates: &Holders<usize>,
 ) -> Vec<Giver> {
     let mut givers = Vec::new();
-    for (part, (group, original)) in &user.inherited {
+    for (setting, (group, original)) in &user.inherited {
         let mut stacks = Vec::from_iter(templates.get(name).and_then(|user| user.groups.get(group)));
 
         // `join_template_groups` has given a template's group another name, under which it has the template's policies.
@@ -90,7 +90,11 @@ fn template_givers(
             stacks.extend(group.definition_of(original));
             stacks.extend(group.entity.as_ref().map(|entity| &entity.definition));
         }
-        givers.extend(stacks.into_iter().map(|&stack| Giver { stack, owner: user.arn.clone(), part: part.clone() }));
+        givers.extend(stacks.into_iter().map(|&stack| Giver {
+            stack,
+            owner: user.arn.clone(),
+            setting: setting.clone(),
+        }));
     }
     givers
 }
@@ -134,8 +138,9 @@ fn note_groups(DeployedResources { holders, template_holders, report, .. }: &mut
     for user in holders.values() {
         for (name, membership) in &user.groups {
             let group = &holders[name];
-            let parts = report.unknown_parts(&group.arn).map(|part| CopyNames::AsWritten.part(&group.arn, part));
-            let kept = Vec::from_iter(parts.map(|part| Kept::Part(user.arn.clone(), part)));
+            let settings =
+                report.unknown_settings(&group.arn).map(|setting| CopyNames::AsWritten.setting(&group.arn, setting));
+            let kept = Vec::from_iter(settings.map(|setting| Kept::Setting(user.arn.clone(), setting)));
 
             let is_of_template = HolderName::of_arn(&group.arn).is_some_and(|it| template_holders.contains_key(&it));
             let skip = if group.entity.is_some() || is_of_template {
@@ -241,7 +246,7 @@ impl Builder<'_> {
             } else {
                 Skip::permissions(principal, format!("the document of {arn} is unknown; load the file that defines it"))
             };
-            let attached = Kept::Part(holder.to_owned(), Part::AttachedPolicy(Some(arn.to_owned())));
+            let attached = Kept::Setting(holder.to_owned(), Setting::AttachedPolicy(Some(arn.to_owned())));
             self.report.skip(attachment, skip.keeping([attached, Kept::Resource(arn.to_owned())]));
         }
         resolved
@@ -297,7 +302,7 @@ impl Builder<'_> {
     fn trust_policy(&mut self, arn: &str, entity: &Entity) -> String {
         let skip = Skip::harmless(Harmless::DecidesNoRequest);
         let Some(text) = &entity.trust else {
-            let skip = skip.keeping([Kept::Part(arn.to_owned(), Part::TrustPolicy)]);
+            let skip = skip.keeping([Kept::Setting(arn.to_owned(), Setting::TrustPolicy)]);
             let warning = "its trust policy is unknown, so nobody can assume the loaded role";
             self.report.skip_with_warning(&entity.definition, skip, warning);
             return allowing_nothing(PolicyKind::Trust);

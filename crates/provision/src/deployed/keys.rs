@@ -13,7 +13,7 @@ use super::report::Report;
 use super::resources::{DeployedResources, Key, KeyPlace};
 use crate::catalog::{KEY, REPLICA_KEY};
 use crate::description::{DescribedKey, Description, KeySource, LOCKED_POLICY, WantedKey, WantedState, symmetric_seed};
-use crate::skip::{Harmless, Kept, Part, Skip};
+use crate::skip::{Harmless, Kept, Setting, Skip};
 
 /// Moves the deployed keys into a description.
 pub(super) fn build(deployed: &mut DeployedResources, description: &mut Description) {
@@ -99,7 +99,7 @@ fn policy_of(place: &KeyPlace, key: &Key, report: &mut Report) -> String {
             let reason = "its key policy is unknown, so the loaded key allows no cryptographic operation";
             place.gap(GapKind::KeySettings, reason).lacking(UnknownValue::KeyPolicy)
         };
-        report.skip(&key.definition, skip.keeping([Kept::Part(place.arn(), Part::KeyPolicy)]));
+        report.skip(&key.definition, skip.keeping([Kept::Setting(place.arn(), Setting::KeyPolicy)]));
         return policy_without_use(place.key.account);
     };
 

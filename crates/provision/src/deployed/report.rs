@@ -9,7 +9,7 @@ use keyrum_types::{GrantId, account_of, escape_for_terminal, hex};
 
 use crate::catalog::{Catalog, Giver, LoadedResource, LoadedStack, StackFormat};
 use crate::position::Position;
-use crate::skip::{Kept, Part, Skip};
+use crate::skip::{Kept, Setting, Skip};
 use crate::target::Target;
 
 /// The most warnings, and the most gaps, that are printed at a start. The failover check lists every gap.
@@ -77,7 +77,7 @@ impl Report {
 
     /// Records that a resource gives a grant to the key with an ARN.
     pub(super) fn give_grant(&mut self, definition: &Definition, key: String, id: GrantId) {
-        self.add_givers([Giver { stack: definition.stack, owner: key, part: Part::Grant(Some(hex(&id.0))) }]);
+        self.add_givers([Giver { stack: definition.stack, owner: key, setting: Setting::Grant(Some(hex(&id.0))) }]);
     }
 
     /// Records that a resource is not loaded, or not as it is in AWS. The reason of a gap follows the address.
@@ -126,12 +126,12 @@ impl Report {
 
     /// Returns whether the files leave open what the resource with an ARN is, or whether it exists.
     pub(super) fn may_have(&self, arn: &str) -> bool {
-        self.catalog.unknown.may_have(arn) || self.catalog.unknown.parts.contains_key(arn)
+        self.catalog.unknown.may_have(arn) || self.catalog.unknown.settings.contains_key(arn)
     }
 
-    /// Returns the parts of the resource with an ARN that the files do not show.
-    pub(super) fn unknown_parts(&self, arn: &str) -> impl Iterator<Item = &Part> + use<'_> {
-        self.catalog.unknown.parts.get(arn).into_iter().flatten()
+    /// Returns the settings of the resource with an ARN that the files do not show.
+    pub(super) fn unknown_settings(&self, arn: &str) -> impl Iterator<Item = &Setting> + use<'_> {
+        self.catalog.unknown.settings.get(arn).into_iter().flatten()
     }
 
     /// Returns the catalog, and the summary for the user.

@@ -6,9 +6,9 @@
 use keyrum_state::{StackResource, Stacks};
 
 use super::difference::label;
-use super::provenance::{PartKind, Provenance, companion, is_removed};
+use super::provenance::{Provenance, SettingKind, companion, is_removed};
 use super::regions::Regions;
-use super::unknown_parts::UnknownParts;
+use super::unknown_settings::UnknownSettings;
 use crate::catalog::{Catalog, RootStack};
 
 const NOT_LOADED: &str = "which is not loaded, so nothing was updated; load that stack too, with `Resources: {}` if it \
@@ -52,7 +52,11 @@ impl Redefinition<'_> {
         Some(StackResource { root: Some(root.clone()), parts: self.earlier.parts.clone(), ..self.wanted.clone() })
     }
 
-    pub(super) fn check_update(&self, catalog: &Catalog, unknown: &UnknownParts<'_>) -> Result<(), AbsentStackError> {
+    pub(super) fn check_update(
+        &self,
+        catalog: &Catalog,
+        unknown: &UnknownSettings<'_>,
+    ) -> Result<(), AbsentStackError> {
         if let Some(root) = self.absent_owner(catalog) {
             return Err(AbsentStackError::OwnsResource { resource: label(self.wanted), stack: companion(root) });
         }
@@ -62,8 +66,10 @@ impl Redefinition<'_> {
         let absent_companion = before.companions.difference(&now.companions).find(|it| !is_removed(it, catalog));
         let unknown = unknown.of_arn(&self.wanted.arn);
         // Tags do not count, because only the identity's own definition sets them.
-        let removed_policy =
-            before.parts.difference(&now.parts).find(|part| !PartKind::Tag.is_kind_of(part) && !unknown.covers(part));
+        let removed_policy = before
+            .settings
+            .difference(&now.settings)
+            .find(|setting| !SettingKind::Tag.is_kind_of(setting) && !unknown.covers(setting));
         match absent_companion.cloned().zip(removed_policy.cloned()) {
             Some((stack, policy)) => {
                 Err(AbsentStackError::MayOwnPolicy { resource: label(self.wanted), policy, stack })

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_service::baseline::{Edits, UpdateScope};
 use keyrum_state::StackResource;
 
-use super::provenance::PartKind;
+use super::provenance::SettingKind;
 
 /// The most created resources that a notice names.
 const CREATED_LINES_MAX: usize = 20;
@@ -52,9 +52,9 @@ impl Differences {
         }
     }
 
-    /// Returns whether a file has set a part. `template_parts` names those that the inventory knows.
-    pub(super) fn is_from_file(&self, part: &str, template_parts: &BTreeSet<String>) -> bool {
-        template_parts.contains(part) || self.edits.contains(part)
+    /// Returns whether a file defines a setting. `template_settings` names those that the inventory knows.
+    pub(super) fn is_from_file(&self, setting: &str, template_settings: &BTreeSet<String>) -> bool {
+        template_settings.contains(setting) || self.edits.contains(setting)
     }
 
     /// Turns all differences into remarks, because no update may change the resource.
@@ -64,31 +64,32 @@ impl Differences {
     }
 
     /// Returns the tags, policies or grants that a resource has after this start, and notes each difference.
-    /// `template_parts` names those that a template has set, now or earlier, as in `tag team`. No others are removed.
+    /// `template_settings` names those that a template has set, now or earlier, as in `tag team`. No others are
+    /// removed.
     pub(super) fn merge<V: PartialEq + Clone>(
         &mut self,
-        kind: PartKind,
+        kind: SettingKind,
         current: &BTreeMap<String, V>,
         wanted: &BTreeMap<String, V>,
-        template_parts: &BTreeSet<String>,
+        template_settings: &BTreeSet<String>,
     ) -> BTreeMap<String, V> {
         let noun = self.noun;
         let mut merged = current.clone();
         for name in BTreeSet::from_iter(current.keys().chain(wanted.keys())) {
-            let part = kind.part(name);
+            let setting = kind.named(name);
             let text = match (current.get(name), wanted.get(name)) {
                 (current, wanted) if current == wanted => continue,
-                (Some(_), Some(_)) => format!("the {part} differs from the {noun}"),
-                (None, _) => format!("the {part} is only in the {noun}"),
-                (Some(_), None) if self.is_from_file(&part, template_parts) => {
-                    format!("the {part} is no longer in the {noun}")
+                (Some(_), Some(_)) => format!("the {setting} differs from the {noun}"),
+                (None, _) => format!("the {setting} is only in the {noun}"),
+                (Some(_), None) if self.is_from_file(&setting, template_settings) => {
+                    format!("the {setting} is no longer in the {noun}")
                 }
                 (Some(_), None) => {
-                    self.remarks.push(format!("the {part} was added outside the {noun}"));
+                    self.remarks.push(format!("the {setting} was added outside the {noun}"));
                     continue;
                 }
             };
-            if self.note(&part, text) {
+            if self.note(&setting, text) {
                 match wanted.get(name) {
                     Some(value) => merged.insert(name.clone(), value.clone()),
                     None => merged.remove(name),

@@ -12,12 +12,12 @@ use keyrum_state::{Identity, Role, User};
 use keyrum_types::{alias_arn, hex, key_arn};
 
 use super::canonical_name::{CanonicalName, has_generated_id, id_of};
-use super::provenance::{PartKind, Provenance, companion, companion_of, is_removed, is_unread};
+use super::provenance::{Provenance, SettingKind, companion, companion_of, is_removed, is_unread};
 use super::regions::Regions;
-use super::unknown_parts::UnknownParts;
+use super::unknown_settings::UnknownSettings;
 use crate::catalog::{Catalog, Giver, RootStack};
 use crate::description::{Description, KeySource, WantedKey, WantedState};
-use crate::skip::Part;
+use crate::skip::Setting;
 
 pub(super) const DESCRIPTION: &str = "description";
 pub(super) const KEY_POLICY: &str = "key policy";
@@ -68,13 +68,13 @@ pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: Upda
             baseline.postpone(resource.as_str());
         }
     }
-    for (resource, parts) in UnknownParts::of(catalog).iter() {
+    for (resource, settings) in UnknownSettings::of(catalog).iter() {
         baseline.keep(resource.as_str(), |property, is_defined| match property {
-            KEY_POLICY => parts.has(&Part::KeyPolicy),
-            KEY_STATE | DELETION | REMOVAL => parts.has(&Part::KeyState),
-            TRUST_POLICY => parts.has(&Part::TrustPolicy),
-            BOUNDARY => parts.has(&Part::Boundary),
-            _ => !is_defined && parts.covers(property),
+            KEY_POLICY => settings.has(&Setting::KeyPolicy),
+            KEY_STATE | DELETION | REMOVAL => settings.has(&Setting::KeyState),
+            TRUST_POLICY => settings.has(&Setting::TrustPolicy),
+            BOUNDARY => settings.has(&Setting::Boundary),
+            _ => !is_defined && settings.covers(property),
         });
     }
     baseline
@@ -82,26 +82,26 @@ pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: Upda
 
 /// The sources of the policies and grants: the stacks that give them.
 struct PartSources {
-    known: BTreeMap<(CanonicalName, Part), BTreeSet<String>>,
-    /// The sources of a part whose givers are unknown.
+    known: BTreeMap<(CanonicalName, Setting), BTreeSet<String>>,
+    /// The sources of a setting whose givers are unknown.
     all_stacks: BTreeSet<String>,
 }
 
 impl PartSources {
     fn new(catalog: &Catalog, all_stacks: BTreeSet<String>) -> Self {
         let mut known = BTreeMap::<_, BTreeSet<_>>::new();
-        for Giver { stack, owner, part } in &catalog.givers {
+        for Giver { stack, owner, setting } in &catalog.givers {
             let stack = &catalog.stacks[*stack];
-            let sources = known.entry((CanonicalName::of_arn(owner), part.clone())).or_default();
+            let sources = known.entry((CanonicalName::of_arn(owner), setting.clone())).or_default();
             sources.insert(stack_source(&stack.root_stack));
             sources.extend((stack.name != stack.root_stack.0).then(|| companion_of(stack)));
         }
         Self { known, all_stacks }
     }
 
-    /// Returns the sources of a part, one on each line. Files that do not define its owner remove nothing from it.
-    fn of(&self, owner: CanonicalName, part: Part) -> String {
-        let stacks = self.known.get(&(owner, part)).unwrap_or(&self.all_stacks);
+    /// Returns the sources of a setting, one on each line. Files that do not define its owner remove nothing from it.
+    fn of(&self, owner: CanonicalName, setting: Setting) -> String {
+        let stacks = self.known.get(&(owner, setting)).unwrap_or(&self.all_stacks);
         Vec::from_iter(stacks.iter().map(String::as_str).chain([ITS_DEFINITION])).join("\n")
     }
 }
@@ -155,15 +155,15 @@ fn define_key(wanted_key: &WantedKey, seed: &KeySeed, sources: &PartSources, def
         definition.set(DELETION, "");
     }
     for (name, value) in &settings.tags {
-        definition.set(PartKind::Tag.part(name), value);
+        definition.set(SettingKind::Tag.named(name), value);
     }
 
     let arn = key_arn(&wanted_key.region, wanted_key.key.account, wanted_key.key.id);
     for grant in &wanted_key.grants {
         let id = hex(&grant.id.0);
-        definition.continue_with(&sources.of(CanonicalName::of_arn(&arn), Part::Grant(Some(id.clone()))));
+        definition.continue_with(&sources.of(CanonicalName::of_arn(&arn), Setting::Grant(Some(id.clone()))));
         let terms = serde_json::to_string(&grant.terms).expect("a grant has only text keys");
-        definition.set(PartKind::Grant.part(&id), terms);
+        definition.set(SettingKind::Grant.named(&id), terms);
     }
 }
 
@@ -194,16 +194,16 @@ fn define_identity(identity: &Identity, sources: &PartSources, definition: &mut 
     definition.set(DESCRIPTION, iam.description.as_deref().unwrap_or_default());
     definition.set(BOUNDARY, iam.boundary_arn.as_deref().unwrap_or_default());
     for (name, value) in tags {
-        definition.set(PartKind::Tag.part(name), value);
+        definition.set(SettingKind::Tag.named(name), value);
     }
 
-    let sources_of = |part| sources.of(CanonicalName::of_identity(identity), part);
+    let sources_of = |setting| sources.of(CanonicalName::of_identity(identity), setting);
     for (name, document) in policies {
-        definition.continue_with(&sources_of(Part::InlinePolicy(Some(name.clone()))));
-        definition.set_policy(PartKind::InlinePolicy.part(name), document.text());
+        definition.continue_with(&sources_of(Setting::InlinePolicy(Some(name.clone()))));
+        definition.set_policy(SettingKind::InlinePolicy.named(name), document.text());
     }
     for arn in &iam.attached {
-        definition.continue_with(&sources_of(Part::AttachedPolicy(Some(arn.clone()))));
-        definition.set(PartKind::AttachedPolicy.part(arn), "");
+        definition.continue_with(&sources_of(Setting::AttachedPolicy(Some(arn.clone()))));
+        definition.set(SettingKind::AttachedPolicy.named(arn), "");
     }
 }

@@ -1,7 +1,7 @@
 //! Compares roles, users and managed policies with their stacks, and returns the identities to store.
 //!
-//! An update keeps an identity's unique ID, creation date, access keys and groups. An update removes a part only if a
-//! template once set it, so a tag that was added with TagRole stays.
+//! An update keeps an identity's unique ID, creation date, access keys and groups. An update removes a setting only if
+//! a template once set it, so a tag that was added with TagRole stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use keyrum_types::UnixMillis;
 use super::canonical_name::{has_generated_id, id_of};
 use super::difference::Differences;
 use super::edits::{BOUNDARY, DESCRIPTION, NAME, PATH, POLICY_DOCUMENT, SESSION_DURATION, TRUST_POLICY};
-use super::provenance::PartKind;
+use super::provenance::SettingKind;
 use super::rebinding::Rebinding;
 use crate::position::Position;
 
@@ -100,12 +100,12 @@ pub(super) fn is_replaced(existing: &Identity, wanted: &Identity) -> bool {
 }
 
 /// Notes how `existing` differs from `wanted`, which comes from [`prepare`], and returns it with this start's changes.
-/// `template_parts` names the parts that a template has set on this identity, now or earlier.
+/// `template_settings` names the settings that a template has set on this identity, now or earlier.
 pub(super) fn update(
     rebinding: Rebinding<'_>,
     existing: &Identity,
     wanted: &Identity,
-    template_parts: &BTreeSet<String>,
+    template_settings: &BTreeSet<String>,
     differences: &mut Differences,
 ) -> Identity {
     let mut updated = existing.clone();
@@ -122,18 +122,18 @@ pub(super) fn update(
                 &wanted.session_seconds_max,
             );
             update_trust_policy(differences, rebinding, &mut role.trust, &wanted.trust);
-            role.tags = differences.merge(PartKind::Tag, &role.tags, &wanted.tags, template_parts);
-            role.policies = merge_policies(differences, rebinding, &role.policies, &wanted.policies, template_parts);
+            role.tags = differences.merge(SettingKind::Tag, &role.tags, &wanted.tags, template_settings);
+            role.policies = merge_policies(differences, rebinding, &role.policies, &wanted.policies, template_settings);
             differences.note_and_overwrite(BOUNDARY, &mut role.boundary, &None);
-            update_settings(differences, &mut role.iam, &wanted.iam, template_parts);
+            update_settings(differences, &mut role.iam, &wanted.iam, template_settings);
         }
         (Identity::User(user), Identity::User(wanted)) => {
             differences.note_and_overwrite(NAME, &mut user.name, &wanted.name);
             differences.note_and_overwrite(PATH, &mut user.path, &wanted.path);
-            user.tags = differences.merge(PartKind::Tag, &user.tags, &wanted.tags, template_parts);
-            user.policies = merge_policies(differences, rebinding, &user.policies, &wanted.policies, template_parts);
+            user.tags = differences.merge(SettingKind::Tag, &user.tags, &wanted.tags, template_settings);
+            user.policies = merge_policies(differences, rebinding, &user.policies, &wanted.policies, template_settings);
             differences.note_and_overwrite(BOUNDARY, &mut user.boundary, &None);
-            update_settings(differences, &mut user.iam, &wanted.iam, template_parts);
+            update_settings(differences, &mut user.iam, &wanted.iam, template_settings);
             for group in rebinding.identities.groups_of(&user.iam) {
                 let remark = format!("the user was added to the group {} outside the {noun}", group.name);
                 differences.remarks.push(remark);
@@ -170,14 +170,14 @@ fn merge_policies(
     rebinding: Rebinding<'_>,
     stored: &BTreeMap<String, StoredPolicy>,
     wanted: &BTreeMap<String, StoredPolicy>,
-    template_parts: &BTreeSet<String>,
+    template_settings: &BTreeSet<String>,
 ) -> BTreeMap<String, StoredPolicy> {
     for (name, policy) in stored {
         if let Some(wanted) = wanted.get(name) {
-            rebinding.follow(&PartKind::InlinePolicy.part(name), policy.text(), wanted.text(), differences);
+            rebinding.follow(&SettingKind::InlinePolicy.named(name), policy.text(), wanted.text(), differences);
         }
     }
-    differences.merge(PartKind::InlinePolicy, stored, wanted, template_parts)
+    differences.merge(SettingKind::InlinePolicy, stored, wanted, template_settings)
 }
 
 /// Updates the settings that roles and users have in common.
@@ -185,14 +185,14 @@ fn update_settings(
     differences: &mut Differences,
     iam: &mut IamSettings,
     wanted: &IamSettings,
-    template_parts: &BTreeSet<String>,
+    template_settings: &BTreeSet<String>,
 ) {
     differences.note_and_overwrite(DESCRIPTION, &mut iam.description, &wanted.description);
     differences.note_and_overwrite(BOUNDARY, &mut iam.boundary_arn, &wanted.boundary_arn);
 
     // `merge` compares mappings, so each ARN gets an empty value.
     let attached = |iam: &IamSettings| BTreeMap::from_iter(iam.attached.iter().map(|arn| (arn.clone(), ())));
-    let merged = differences.merge(PartKind::AttachedPolicy, &attached(iam), &attached(wanted), template_parts);
+    let merged = differences.merge(SettingKind::AttachedPolicy, &attached(iam), &attached(wanted), template_settings);
     iam.attached = merged.into_keys().collect();
 }
 

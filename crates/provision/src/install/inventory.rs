@@ -16,7 +16,7 @@ use super::difference::{Notice, label};
 use super::provenance::{Provenance, is_unread};
 use super::regions::Regions;
 use super::stored_notes::StoredNotes;
-use super::unknown_parts::UnknownParts;
+use super::unknown_settings::UnknownSettings;
 use super::{absent_stacks, guessed_names, ownership, policy_arns, unrecorded};
 use crate::catalog::Catalog;
 use crate::description::Description;
@@ -70,7 +70,7 @@ impl Inventory {
         // Second, the new inventory must not let an update remove what belongs to a stack that is not loaded this time.
         // The baseline counts no such removal as an edit.
         let mut entries = ownership::new_inventory(regions, &wanted, &earlier, description);
-        let unknown = UnknownParts::of(catalog);
+        let unknown = UnknownSettings::of(catalog);
         for redefinition in absent_stacks::redefinitions(regions, &earlier, &wanted) {
             if updates_all {
                 redefinition.check_update(catalog, &unknown).map_err(|error| error.to_string())?;
@@ -157,19 +157,19 @@ impl Inventory {
 
         // The entries from `begin` also list the tags and policies of earlier files. An update has removed those,
         // unless they are unknown now.
-        let unknown = UnknownParts::of(catalog);
+        let unknown = UnknownSettings::of(catalog);
         for resource in self.wanted.iter() {
             let Some(mut entry) = self.entries.get(&resource.arn).cloned() else {
                 continue;
             };
             if baseline.scope() == UpdateScope::Everything {
                 let mut kept = Provenance::of(&entry);
-                kept.parts.retain(|part| unknown.of_arn(&resource.arn).covers(part));
+                kept.settings.retain(|setting| unknown.of_arn(&resource.arn).covers(setting));
                 kept.companions.retain(|companion| is_unread(companion, catalog));
                 entry = kept.added_to(resource.clone());
             } else {
                 let edits = baseline.edits(CanonicalName::of_arn(&resource.arn).as_str());
-                entry.parts.retain(|part| resource.parts.contains(part) || !edits.has(part));
+                entry.parts.retain(|setting| resource.parts.contains(setting) || !edits.has(setting));
             }
             self.entries.insert(entry);
         }

@@ -16,11 +16,11 @@ use keyrum_types::{AliasName, KeyState, MultiRegionRole, Origin, hex};
 use super::difference::Differences;
 use super::edits::{DELETION, DESCRIPTION, KEY_POLICY, KEY_STATE, REMOVAL, ROTATION, SUSPENSION};
 use super::identity_update::ChangedIds;
-use super::provenance::PartKind;
+use super::provenance::SettingKind;
 use super::rebinding::Rebinding;
-use super::unknown_parts::PartsOfResource;
+use super::unknown_settings::SettingsOfResource;
 use crate::description::{KeySource, LOCKED_POLICY_ID, WantedKey, WantedState};
-use crate::skip::Part;
+use crate::skip::Setting;
 
 /// A key or replica key, with what its file says about it.
 pub(super) struct Comparison<'a> {
@@ -34,8 +34,8 @@ pub(super) struct Comparison<'a> {
     pub(super) ids: &'a ChangedIds,
     pub(super) rebinding: Rebinding<'a>,
     pub(super) edits: Edits,
-    /// The parts that the file does not show. They stay as they are, except that a new key gets placeholders.
-    pub(super) unknown: PartsOfResource<'a>,
+    /// The settings that the file does not show. They stay as they are, except that a new key gets placeholders.
+    pub(super) unknown: SettingsOfResource<'a>,
 }
 
 /// The differences of a key, and the changes that resolve them.
@@ -66,9 +66,9 @@ impl Comparison<'_> {
         KeyUpdate { differences: Differences::new(noun, edits), cancels_deletion: false, settings }
     }
 
-    /// Compares everything but the aliases. `stack_parts` names the tags and grants that a stack has set, now or
+    /// Compares everything but the aliases. `stack_settings` names the tags and grants that a stack has set, now or
     /// earlier, as in `tag team`. An update removes no others.
-    pub(super) fn update(&self, stack_parts: &BTreeSet<String>, noun: &'static str) -> KeyUpdate {
+    pub(super) fn update(&self, stack_settings: &BTreeSet<String>, noun: &'static str) -> KeyUpdate {
         let mut update = self.unchanged(noun);
         let wanted = self.seed.settings_in(&self.wanted_key.region);
 
@@ -78,21 +78,21 @@ impl Comparison<'_> {
 
         let current = &self.existing.tags;
         let mut tags = wanted.tags.iter().cloned().collect();
-        self.unknown.fill_in(PartKind::Tag, &mut tags, current);
-        let tags = update.differences.merge(PartKind::Tag, current, &tags, stack_parts);
+        self.unknown.fill_in(SettingKind::Tag, &mut tags, current);
+        let tags = update.differences.merge(SettingKind::Tag, current, &tags, stack_settings);
         update.settings.tags = Some(tags).filter(|tags| tags != current);
 
         self.compare_policy(&mut update);
         self.compare_rotation(&mut update);
         self.compare_state(&mut update);
-        self.compare_grants(&mut update, stack_parts);
+        self.compare_grants(&mut update, stack_settings);
         update
     }
 
     fn compare_policy(&self, update: &mut KeyUpdate) {
         let WantedKey { region, key, policy, .. } = self.wanted_key;
         let stored = self.existing.policy.as_ref().map(|stored| stored.text());
-        if !self.is_unfinished() && (stored == policy.as_deref() || self.unknown.has(&Part::KeyPolicy)) {
+        if !self.is_unfinished() && (stored == policy.as_deref() || self.unknown.has(&Setting::KeyPolicy)) {
             return;
         }
 
@@ -125,7 +125,7 @@ impl Comparison<'_> {
     }
 
     fn compare_state(&self, update: &mut KeyUpdate) {
-        if self.unknown.has(&Part::KeyState) && !self.is_unfinished() {
+        if self.unknown.has(&Setting::KeyState) && !self.is_unfinished() {
             return;
         }
 
@@ -180,7 +180,7 @@ impl Comparison<'_> {
     }
 
     /// Compares the grants that a stack has set. Applications create others all the time, so those are no difference.
-    fn compare_grants(&self, update: &mut KeyUpdate, stack_parts: &BTreeSet<String>) {
+    fn compare_grants(&self, update: &mut KeyUpdate, stack_settings: &BTreeSet<String>) {
         if self.wanted_key.source != KeySource::Deployed {
             return;
         }
@@ -194,17 +194,18 @@ impl Comparison<'_> {
             stored
                 .map(|grant| bound(&SeededGrant { id: grant.id, issuer: grant.issuer, terms: grant.terms.clone() }))
                 .filter(|(id, _)| {
-                    wanted.contains_key(id) || update.differences.is_from_file(&PartKind::Grant.part(id), stack_parts)
+                    wanted.contains_key(id)
+                        || update.differences.is_from_file(&SettingKind::Grant.named(id), stack_settings)
                 }),
         );
         for (id, grant) in &wanted {
             if current.contains_key(id) && self.rebinding.is_for_successor(&grant.terms) {
-                update.differences.edits.add(&PartKind::Grant.part(id));
+                update.differences.edits.add(&SettingKind::Grant.named(id));
             }
         }
 
-        self.unknown.fill_in(PartKind::Grant, &mut wanted, &current);
-        let merged = update.differences.merge(PartKind::Grant, &current, &wanted, stack_parts);
+        self.unknown.fill_in(SettingKind::Grant, &mut wanted, &current);
+        let merged = update.differences.merge(SettingKind::Grant, &current, &wanted, stack_settings);
         let revoked = current.iter().filter(|(id, grant)| merged.get(*id) != Some(*grant));
         update.settings.revoked_grants = revoked.map(|(_, grant)| grant.id).collect();
         let created = merged.iter().filter(|(id, grant)| current.get(*id) != Some(*grant));

@@ -4,7 +4,7 @@
 //! the new inventory, with an *entry* ([`StackResource`]) for each key, alias, role, user and managed policy.
 //!
 //! Suppose that an edit removes a key's tag `team`, and a role. [`wanted_entries`] then has neither. [`new_inventory`]
-//! adds both from the earlier inventory: the tag as a part of the key, and the role as a *leftover*. An *update*
+//! adds both from the earlier inventory: the tag as a setting of the key, and the role as a *leftover*. An *update*
 //! removes both.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use keyrum_state::{Identity, StackResource, Stacks};
 use keyrum_types::{AccountId, account_id_of, alias_arn, hex, key_arn};
 
 use super::canonical_name::{CanonicalName, has_generated_id, id_of};
-use super::provenance::{PartKind, Provenance, companion_of, is_unread, parts_of};
+use super::provenance::{Provenance, SettingKind, companion_of, is_unread, settings_of};
 use super::regions::{Existing, Regions};
 use crate::catalog::{Catalog, StackFormat};
 use crate::description::Description;
@@ -43,26 +43,26 @@ pub(super) fn wanted_entries(description: &Description) -> Stacks {
     entries
 }
 
-/// Returns the parts that the files set on each key and identity, and the unique IDs that come from AWS.
+/// Returns the settings that the files set on each key and identity, and the unique IDs that come from AWS.
 fn wanted_provenances(description: &Description) -> BTreeMap<CanonicalName, Provenance> {
     let mut provenances: BTreeMap<_, Provenance> = BTreeMap::new();
     for seed in description.keys.iter().map(|key| &key.seed) {
         for region in seed.regions() {
             let name = CanonicalName::of_arn(&key_arn(region, seed.key.account, seed.key.id));
-            let tags = seed.settings_in(region).tags.iter().map(|(name, _)| PartKind::Tag.part(name));
-            provenances.entry(name).or_default().parts.extend(tags);
+            let tags = seed.settings_in(region).tags.iter().map(|(name, _)| SettingKind::Tag.named(name));
+            provenances.entry(name).or_default().settings.extend(tags);
         }
     }
     for wanted_key in &description.wanted_keys {
         let name = CanonicalName::of_arn(&key_arn(&wanted_key.region, wanted_key.key.account, wanted_key.key.id));
-        let grants = wanted_key.grants.iter().map(|grant| PartKind::Grant.part(&hex(&grant.id.0)));
-        provenances.entry(name).or_default().parts.extend(grants);
+        let grants = wanted_key.grants.iter().map(|grant| SettingKind::Grant.named(&hex(&grant.id.0)));
+        provenances.entry(name).or_default().settings.extend(grants);
     }
 
     for (_, identity) in &description.identities {
         let unique_ids =
             id_of(identity).filter(|_| !has_generated_id(identity)).map(str::to_owned).into_iter().collect();
-        let provenance = Provenance { parts: parts_of(identity), unique_ids, ..Provenance::default() };
+        let provenance = Provenance { settings: settings_of(identity), unique_ids, ..Provenance::default() };
         provenances.insert(CanonicalName::of_identity(identity), provenance);
     }
     provenances
@@ -94,8 +94,8 @@ impl<'s> IdentityEntries<'s> {
 }
 
 /// Returns the new inventory: the `wanted` entries, and the leftovers that still exist. An entry's provenance is the
-/// union of today's and that in the `earlier` record, so that an update can still remove a part that a template has
-/// dropped.
+/// union of today's and that in the `earlier` inventory, so that an update can still remove a setting that a template
+/// has dropped.
 ///
 /// `wanted` comes from [`wanted_entries`], but with the ARNs that the resources have now, as in `earlier`.
 pub(super) fn new_inventory(
@@ -112,12 +112,12 @@ pub(super) fn new_inventory(
     // before a template defined it. The origin of its tags and policies is unknown, so count all as a template's. An
     // update then removes those that today's template lacks, even if they were set through the API.
     for new in wanted.iter().filter(|new| earlier.get(&new.arn).is_none()) {
-        let parts = match regions.find(&new.arn) {
-            Some(Existing::Key(_, key)) => key.tags.keys().map(|name| PartKind::Tag.part(name)).collect(),
-            Some(Existing::Identity(identity)) => parts_of(identity),
+        let settings = match regions.find(&new.arn) {
+            Some(Existing::Key(_, key)) => key.tags.keys().map(|name| SettingKind::Tag.named(name)).collect(),
+            Some(Existing::Identity(identity)) => settings_of(identity),
             Some(Existing::Alias(..)) | None => continue,
         };
-        inventory.insert(Provenance { parts, ..Provenance::default() }.added_to(new.clone()));
+        inventory.insert(Provenance { settings, ..Provenance::default() }.added_to(new.clone()));
     }
 
     // Carry over what still matters from the earlier inventory. An identity that has moved to another partition has a

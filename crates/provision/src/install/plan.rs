@@ -22,10 +22,10 @@ use super::provenance::Provenance;
 use super::rebinding::{Rebinding, Replacements};
 use super::regions::Regions;
 use super::suspension::Suspension;
-use super::unknown_parts::UnknownParts;
+use super::unknown_settings::UnknownSettings;
 use crate::description::{Description, KeySource, WantedKey};
 use crate::error::SeedFileError;
-use crate::skip::Part;
+use crate::skip::Setting;
 
 /// The size from which a log entry takes no further identities.
 const IDENTITIES_BYTES: usize = 256 << 10;
@@ -145,7 +145,7 @@ impl<'d> Planner<'d, '_> {
         let description = self.description;
         let ids = ChangedIds::find(&self.identities, &description.identities);
         let entries = IdentityEntries::of(inventory);
-        let unknown = UnknownParts::of(&description.catalog);
+        let unknown = UnknownSettings::of(&description.catalog);
         let mut changes = Vec::new();
         let mut created = 0;
 
@@ -159,8 +159,8 @@ impl<'d> Planner<'d, '_> {
                 None => self.create_identity(wanted, &mut differences),
                 Some(existing) => {
                     unknown.fill_in(&mut wanted, &existing.identity);
-                    let stack_parts = entry.map_or_default(Provenance::of).parts;
-                    self.update_identity(&existing.identity, wanted, &stack_parts, &mut differences)
+                    let stack_settings = entry.map_or_default(Provenance::of).settings;
+                    self.update_identity(&existing.identity, wanted, &stack_settings, &mut differences)
                 }
             };
             // The notice names an identity by its entry in the inventory, if it has one.
@@ -200,18 +200,18 @@ impl<'d> Planner<'d, '_> {
         is_created.then_some(IdentityChange { delete: None, put: Some(wanted) })
     }
 
-    /// Compares an identity with its file, and plans its update if a stack has created it. `stack_parts` names the tags
-    /// and policies that stacks have set. An update removes no others.
+    /// Compares an identity with its file, and plans its update if a stack has created it. `stack_settings` names the
+    /// tags and policies that stacks have set. An update removes no others.
     fn update_identity(
         &mut self,
         existing: &Identity,
         wanted: Identity,
-        stack_parts: &BTreeSet<String>,
+        stack_settings: &BTreeSet<String>,
         differences: &mut Differences,
     ) -> Option<IdentityChange> {
         let noun = differences.noun;
         let rebinding = Rebinding { identities: &self.identities, replacements: self.replacements };
-        let mut updated = identity_update::update(rebinding, existing, &wanted, stack_parts, differences);
+        let mut updated = identity_update::update(rebinding, existing, &wanted, stack_settings, differences);
         if !self.regions.is_of_stack(existing) {
             if !differences.resolved.is_empty() || !differences.left.is_empty() {
                 let resource = CanonicalName::of_identity(existing);
@@ -249,7 +249,7 @@ impl<'d> Planner<'d, '_> {
         let seeds = description.seeds_by_place();
         let replacements = self.replacements.clone();
 
-        let unknown_parts = UnknownParts::of(&description.catalog);
+        let unknown_settings = UnknownSettings::of(&description.catalog);
 
         let mut steps = Vec::new();
         for wanted_key in &description.wanted_keys {
@@ -269,7 +269,7 @@ impl<'d> Planner<'d, '_> {
                 identities: &identities[region],
                 ids: &ids,
                 rebinding: Rebinding { identities: &identities[region], replacements: &replacements },
-                unknown: unknown_parts.of_arn(&arn),
+                unknown: unknown_settings.of_arn(&arn),
                 edits: self.baseline.edits(&arn),
             };
 
@@ -293,7 +293,7 @@ impl<'d> Planner<'d, '_> {
                 can_be_suspended: may_change
                     && !is_unfinished
                     && existing.state == KeyState::Enabled
-                    && !comparison.unknown.has(&Part::KeyState),
+                    && !comparison.unknown.has(&Setting::KeyState),
                 loses_alias,
                 imports_from: (is_unfinished && is_imported_replica).then_some(&seed.region),
                 cancels_deletion,
@@ -312,7 +312,7 @@ impl<'d> Planner<'d, '_> {
         Ok(steps)
     }
 
-    /// Handles a key that is not in its Region. `inventory` reports one that a stack could not create.
+    /// Handles a key that is not in its Region. The inventory reports one that a stack could not create.
     fn note_missing_key(&mut self, wanted_key: &WantedKey) -> Result<(), SeedFileError> {
         let WantedKey { at, region, key, .. } = wanted_key;
         // If a multi-Region key's `roster`, its list of Regions, includes this one, the replica is still on its way.
@@ -341,17 +341,17 @@ impl<'d> Planner<'d, '_> {
         let catalog = &self.description.catalog;
         let arn = key_arn(region, key.account, key.id);
         let entry = inventory.get(&arn);
-        let stack_parts = entry.map_or_default(Provenance::of).parts;
+        let stack_settings = entry.map_or_default(Provenance::of).settings;
 
         // The settings of an unfinished key do not count as differences.
         if comparison.is_unfinished() {
-            return comparison.update(&stack_parts, catalog.noun());
+            return comparison.update(&stack_settings, catalog.noun());
         }
         if *source == KeySource::Assumed {
             return comparison.unchanged(catalog.noun());
         }
 
-        let mut update = comparison.update(&stack_parts, catalog.noun());
+        let mut update = comparison.update(&stack_settings, catalog.noun());
         let mut differences = std::mem::replace(&mut update.differences, self.differences_of(&arn));
         let mut label = entry.map_or_else(|| arn.clone(), label);
         if *source == KeySource::KeyList {

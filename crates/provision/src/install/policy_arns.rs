@@ -11,7 +11,7 @@ use super::canonical_name::CanonicalName;
 use super::difference::label;
 use super::edits::{NAME, PATH};
 use super::ownership::IdentityEntries;
-use super::provenance::{PartKind, Provenance};
+use super::provenance::{Provenance, SettingKind};
 use super::regions::{Existing, Regions};
 use crate::position::Position;
 
@@ -60,7 +60,8 @@ pub(super) fn check(
 /// Returns whether the update also replaces `policy_arn` in a stack's holder, which has `entry` and the settings `iam`.
 /// It does so for the permissions boundary, and for an attachment that a stack has made.
 fn follows_new_path(entry: &StackResource, iam: &IamSettings, policy_arn: &str) -> bool {
-    let is_attached_by_template = Provenance::of(entry).parts.contains(&PartKind::AttachedPolicy.part(policy_arn));
+    let is_attached_by_template =
+        Provenance::of(entry).settings.contains(&SettingKind::AttachedPolicy.named(policy_arn));
     let is_attached_through_api = iam.attached.contains(policy_arn) && !is_attached_by_template;
     !entry.is_leftover && !is_attached_through_api
 }

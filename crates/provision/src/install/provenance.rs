@@ -1,7 +1,7 @@
 //! Remembers what stacks have set on a resource, so that an update removes nothing else.
 //!
-//! A resource's *parts* are its tags, policies and grants, with names such as `tag team` and `inline policy audit`. If a
-//! template once set the tag `team` and no longer does, an update removes it. A tag that was added through the API
+//! A resource's *settings* are its tags, policies and grants, with names such as `tag team` and `inline policy audit`.
+//! If a template once set the tag `team` and no longer does, an update removes it. A tag that was added through the API
 //! stays.
 //!
 //! Any stack of an account can give a policy to one of its roles or users. Their *companions* are therefore recorded
@@ -15,26 +15,26 @@ use keyrum_state::{Identity, Role, StackResource, User};
 use crate::catalog::{Catalog, LoadedStack, RootStack};
 use crate::skip::is_within;
 
-/// The start of a companion's name, which no part's name has.
+/// The start of a companion's name, which no setting's name has.
 const COMPANION_PREFIX: &str = "stack ";
 
 /// The end of the name of a companion that is a nested stack.
 const NESTED_SUFFIX: &str = " (nested)";
 
-/// The start of a stored unique ID, which no part's name has either.
+/// The start of a stored unique ID, which no setting's name has either.
 const UNIQUE_ID_PREFIX: &str = "unique ID ";
 
-/// What a part is.
+/// What a setting is.
 #[derive(Clone, Copy)]
-pub(super) enum PartKind {
+pub(super) enum SettingKind {
     Tag,
     InlinePolicy,
     AttachedPolicy,
     Grant,
 }
 
-impl PartKind {
-    /// Returns the start of the name of each part of this kind. These texts are stored, and shown to the user.
+impl SettingKind {
+    /// Returns the start of the name of each setting of this kind. These texts are stored, and shown to the user.
     fn prefix(self) -> &'static str {
         match self {
             Self::Tag => "tag ",
@@ -44,28 +44,28 @@ impl PartKind {
         }
     }
 
-    /// Returns the name of a part, such as `tag team` for the tag `team`.
-    pub(super) fn part(self, name: &str) -> String {
+    /// Returns the name of a setting, such as `tag team` for the tag `team`.
+    pub(super) fn named(self, name: &str) -> String {
         format!("{}{name}", self.prefix())
     }
 
-    /// Returns whether a part is of this kind.
-    pub(super) fn is_kind_of(self, part: &str) -> bool {
-        part.starts_with(self.prefix())
+    /// Returns whether a setting is of this kind.
+    pub(super) fn is_kind_of(self, setting: &str) -> bool {
+        setting.starts_with(self.prefix())
     }
 }
 
 /// Returns the names of a role's or user's tags and policies.
-pub(super) fn parts_of(identity: &Identity) -> BTreeSet<String> {
+pub(super) fn settings_of(identity: &Identity) -> BTreeSet<String> {
     let (Identity::Role(Role { tags, policies, iam, .. }) | Identity::User(User { tags, policies, iam, .. })) =
         identity
     else {
         return BTreeSet::new();
     };
 
-    let tags = tags.keys().map(|name| PartKind::Tag.part(name));
-    let inline = policies.keys().map(|name| PartKind::InlinePolicy.part(name));
-    let attached = iam.attached.iter().map(|arn| PartKind::AttachedPolicy.part(arn));
+    let tags = tags.keys().map(|name| SettingKind::Tag.named(name));
+    let inline = policies.keys().map(|name| SettingKind::InlinePolicy.named(name));
+    let attached = iam.attached.iter().map(|arn| SettingKind::AttachedPolicy.named(arn));
     tags.chain(inline).chain(attached).collect()
 }
 
@@ -100,8 +100,8 @@ pub(super) fn is_unread(companion: &str, catalog: &Catalog) -> bool {
 /// The stored format has one set for all fields, [`StackResource::parts`].
 #[derive(Default)]
 pub(super) struct Provenance {
-    /// The parts that a template has set, now or earlier.
-    pub(super) parts: BTreeSet<String>,
+    /// The settings that a template has set, now or earlier.
+    pub(super) settings: BTreeSet<String>,
     /// The companions of a role, user or managed policy. A key or an alias has none.
     pub(super) companions: BTreeSet<String>,
     /// The unique IDs that an identity has had in AWS. They tell it from one of the same name that the API has created.
@@ -116,7 +116,7 @@ impl Provenance {
             match name.strip_prefix(UNIQUE_ID_PREFIX) {
                 Some(id) => provenance.unique_ids.insert(id.to_owned()),
                 None if name.starts_with(COMPANION_PREFIX) => provenance.companions.insert(name.clone()),
-                None => provenance.parts.insert(name.clone()),
+                None => provenance.settings.insert(name.clone()),
             };
         }
         provenance
@@ -124,7 +124,7 @@ impl Provenance {
 
     /// Returns `entry` with this provenance in addition to its own.
     pub(super) fn added_to(self, mut entry: StackResource) -> StackResource {
-        entry.parts.extend(self.parts);
+        entry.parts.extend(self.settings);
         entry.parts.extend(self.companions);
         entry.parts.extend(self.unique_ids.iter().map(|id| format!("{UNIQUE_ID_PREFIX}{id}")));
         entry

@@ -19,7 +19,7 @@ use keyrum_state::{Event, Feature, Identity, KeyRef, ManagedPolicy, Role, StackR
 use keyrum_types::{NodeId, Region, UnixMillis, alias_arn, key_arn};
 
 use super::canonical_name::{arn_of, has_generated_id};
-use super::provenance::{PartKind, parts_of};
+use super::provenance::{SettingKind, settings_of};
 use super::regions::Regions;
 use crate::catalog::{Catalog, RootStack};
 
@@ -42,7 +42,7 @@ struct Creation {
     /// The node that loaded the template, and its start number, if the history has them.
     start: Option<(NodeId, u64)>,
     /// The names of the tags and policies with which the resource was created.
-    parts: BTreeSet<String>,
+    settings: BTreeSet<String>,
 }
 
 impl Creation {
@@ -116,8 +116,8 @@ impl Seeded {
 
         let (arn, creation) = match event {
             Event::KeyCreated { key } | Event::KeyReplicated { key, .. } => {
-                let parts = key.tags.keys().map(|name| PartKind::Tag.part(name)).collect();
-                (key_arn(region, key.account, key.id), Creation { key: Some(key.reference()), start, parts })
+                let settings = key.tags.keys().map(|name| SettingKind::Tag.named(name)).collect();
+                (key_arn(region, key.account, key.id), Creation { key: Some(key.reference()), start, settings })
             }
             // Only a template sets a key policy without an API request. Without an origin, and so without a `start`, a
             // request cannot be ruled out. The start that set the policy replaces the one that created the key.
@@ -129,12 +129,12 @@ impl Seeded {
                 return;
             }
             Event::AliasCreated { alias, target, .. } => {
-                (alias_arn(region, target.account, alias), Creation { key: Some(*target), start, parts: [].into() })
+                (alias_arn(region, target.account, alias), Creation { key: Some(*target), start, settings: [].into() })
             }
             Event::IdentityPut { record } if undated_id(&record.identity).is_some() => {
                 // An undated identity that no template created gets an empty ARN, which names no resource.
                 let arn = arn_if_from_template(&record.identity, region.partition()).unwrap_or_default();
-                (arn, Creation { key: None, start, parts: parts_of(&record.identity) })
+                (arn, Creation { key: None, start, settings: settings_of(&record.identity) })
             }
             _ => return,
         };
@@ -162,7 +162,7 @@ impl Seeded {
             found.insert(StackResource {
                 arn: arn.clone(),
                 root: source.map(|other| other.root.clone()),
-                parts: creation.parts.clone(),
+                parts: creation.settings.clone(),
                 ..StackResource::default()
             });
         }
@@ -186,7 +186,7 @@ pub(super) async fn find(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stac
             let kind_prefix = &id[.."AROA".len()];
             let stack = catalog.stacks.iter().find(|stack| stack.target().unique_id(kind_prefix, &arn) == id);
             let root = stack.map(|stack| stack.root_stack.clone());
-            found.insert(StackResource { arn, root, parts: parts_of(identity), ..StackResource::default() });
+            found.insert(StackResource { arn, root, parts: settings_of(identity), ..StackResource::default() });
         }
     }
 
@@ -224,7 +224,7 @@ mod tests {
             seeded.template_keys.extend((arn != "plain").then_some(key));
             seeded
                 .creations
-                .insert(arn.to_owned(), Creation { key: Some(key), start: Some((1, start)), parts: [].into() });
+                .insert(arn.to_owned(), Creation { key: Some(key), start: Some((1, start)), settings: [].into() });
         }
 
         let root = Some(("app".to_owned(), "us-east-1".parse().unwrap(), account));

@@ -16,7 +16,7 @@ use super::report::Report;
 use super::resource::{Evaluated, check_attributes};
 use super::sam_data::data_policy;
 use super::stacks::{Resource, SamOwner};
-use crate::skip::{Kept, Part, Skip};
+use crate::skip::{Kept, Setting, Skip};
 
 /// The names of the policy templates that have no action of KMS, STS or IAM, separated by whitespace.
 const OTHER_TEMPLATES: &str = include_str!("sam_policy_templates.txt");
@@ -170,9 +170,10 @@ pub(super) fn role<'a>(
 
             // A macro can add any property.
             let arn = scope.iam_name(resource)?.arn;
-            let parts = [Part::InlinePolicy(None), Part::AttachedPolicy(None), Part::Boundary];
+            let settings = [Setting::InlinePolicy(None), Setting::AttachedPolicy(None), Setting::Boundary];
             let reason = format!("{} gets properties from {name}, which Keyrum cannot run", resource.id);
-            let skip = Skip::permissions(Some(&arn), reason).keeping(parts.map(|part| Kept::Part(arn.clone(), part)));
+            let skip = Skip::permissions(Some(&arn), reason)
+                .keeping(settings.map(|setting| Kept::Setting(arn.clone(), setting)));
             report.skip(resource, &format!("only the {noun}'s unknown property {name}"), skip);
         }
     }

@@ -128,7 +128,7 @@ impl References {
         let mut previous = "";
         for reference in listed {
             // Each reference is followed by the objects that contain it.
-            if !is_part_of(previous, reference) {
+            if !is_within(previous, reference) {
                 references.push(reference.to_owned());
             }
             previous = reference;
@@ -154,7 +154,7 @@ impl References {
         if path == "policy_arn"
             && let Some(policy) = all().find(is_whole_policy)
         {
-            return all().all(|other| other == policy || is_part_of(other, policy)).then_some((policy, "arn"));
+            return all().all(|other| other == policy || is_within(other, policy)).then_some((policy, "arn"));
         }
         first.rsplit_once('.').filter(|_| others.iter().all(|other| other == first))
     }
@@ -278,7 +278,7 @@ impl<'c> Index<'c> {
 
     /// Returns whether a planned instance refers to an instance of a data source. A computed index may mean any instance.
     pub(super) fn shows_use_of(&self, address: &str) -> bool {
-        self.used.iter().any(|used| used == address || is_part_of(used, address) || is_part_of(address, used))
+        self.used.iter().any(|used| used == address || is_within(used, address) || is_within(address, used))
     }
 
     /// Sets an instance's `unknown` and `links` from the marks in its `after_unknown`.
@@ -411,7 +411,7 @@ impl<'a> Origins<'a> {
             return None;
         }
 
-        let inner = references.by_path.keys().filter(|inner| *inner == path || is_part_of(inner, path));
+        let inner = references.by_path.keys().filter(|inner| *inner == path || is_within(inner, path));
         let inner = Vec::from_iter(inner);
         let origin = self.made_from(inner.iter().flat_map(|inner| references.targets(inner)));
         Some(Unknown { is_complete: origin.is_complete && inner == [path], ..origin })
@@ -439,7 +439,7 @@ impl<'a> Origins<'a> {
 }
 
 /// Returns whether a reference names an attribute or an instance of `whole`.
-fn is_part_of(reference: &str, whole: &str) -> bool {
+fn is_within(reference: &str, whole: &str) -> bool {
     reference.strip_prefix(whole).is_some_and(|rest| rest.starts_with(['.', '[']))
 }
 

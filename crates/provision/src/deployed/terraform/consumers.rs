@@ -34,7 +34,7 @@ impl Context<'_> {
         let instances = Vec::from_iter(self.state.consumers.iter().chain(embedding));
         let mut consumers = self.read_consumers(&instances, deployed);
 
-        let removed = self.read_consumers(&Vec::from_iter(&self.state.removed_parts), deployed);
+        let removed = self.read_consumers(&Vec::from_iter(&self.state.removed_fragments), deployed);
         retract(&mut consumers, &removed);
         self.infer_accounts_of_buckets(&mut consumers, &instances);
         self.forget_keys_of_other_regions(&mut consumers, deployed);
@@ -243,24 +243,24 @@ impl Context<'_> {
     }
 }
 
-/// Takes what the `removed` parts of a plan have set from their owners, which repeat it since their last refresh.
+/// Takes what the `removed` fragments of a plan have set from their owners, which repeat it since their last refresh.
 fn retract(consumers: &mut [(usize, Consumer)], removed: &[(usize, Consumer)]) {
-    let mut parts = BTreeMap::<_, Vec<&Consumer>>::new();
-    for (_, part) in removed.iter().filter(|(_, part)| part.arn.is_some()) {
-        parts.entry((part.row, part.arn.clone())).or_default().push(part);
+    let mut fragments = BTreeMap::<_, Vec<&Consumer>>::new();
+    for (_, fragment) in removed.iter().filter(|(_, fragment)| fragment.arn.is_some()) {
+        fragments.entry((fragment.row, fragment.arn.clone())).or_default().push(fragment);
     }
 
-    for (_, owner) in consumers.iter_mut().filter(|(_, consumer)| !consumer.is_part) {
-        for part in parts.get(&(owner.row, owner.arn.clone())).into_iter().flatten() {
-            if part.key != Key::Unstated {
+    for (_, owner) in consumers.iter_mut().filter(|(_, consumer)| !consumer.is_fragment) {
+        for fragment in fragments.get(&(owner.row, owner.arn.clone())).into_iter().flatten() {
+            if fragment.key != Key::Unstated {
                 owner.key = Key::None;
             }
-            if part.policy.is_some() {
+            if fragment.policy.is_some() {
                 owner.policy = None;
             }
-            // One part has all of a bucket's rules.
+            // One fragment has all of a bucket's rules.
             let is_bucket = owner.row == Row::Bucket;
-            owner.links.retain(|own| !part.links.iter().any(|link| is_bucket || link.peer.is_same_end(&own.peer)));
+            owner.links.retain(|own| !fragment.links.iter().any(|link| is_bucket || link.peer.is_same_end(&own.peer)));
         }
     }
 }

@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 
 use super::attributes::Attributes;
 use super::configuration::{Configuration, ProviderRegion, Variable};
-use super::instance::{Instance, Kind, OrganizationPart};
+use super::instance::{Instance, Kind, OrganizationKind};
 use super::policy_document::LateDocument;
 use crate::consumers::{Property, Scan, Shape};
 use crate::holders::HolderKind;
@@ -38,7 +38,7 @@ pub(in crate::deployed) struct State {
     /// The instances that are not loaded, but may name a key or be an end of a copy.
     pub(super) consumers: Vec<Instance>,
     /// The settings of consumers that a plan deletes, such as a bucket's replication.
-    pub(super) removed_parts: Vec<Instance>,
+    pub(super) removed_fragments: Vec<Instance>,
     /// The resources of AWS Organizations, apart from the policies.
     pub(super) organization: Vec<Instance>,
     /// The policy documents that a plan evaluates only when it is applied, by address.
@@ -303,12 +303,12 @@ impl State {
             !it.scan.is_empty() || Shape::of(&it.resource_type).is_some_and(|shape| shape.has_data(&it.fields))
         };
         self.consumers = self.instances.extract_if(.., is_consumer).filter(may_matter).collect();
-        let is_part = |instance: &Instance| Shape::of(&instance.resource_type).is_some_and(Shape::is_part);
-        self.removed_parts = self.previous.extract_if(.., is_consumer).filter(is_part).collect();
+        let is_fragment = |instance: &Instance| Shape::of(&instance.resource_type).is_some_and(Shape::is_fragment);
+        self.removed_fragments = self.previous.extract_if(.., is_consumer).filter(is_fragment).collect();
 
         let is_of_organization = |instance: &Instance| matches!(instance.kind, Kind::Organization(_));
         self.organization = self.instances.extract_if(.., |instance| is_of_organization(instance)).collect();
-        let is_attachment = |instance: &Instance| instance.kind == Kind::Organization(OrganizationPart::Attachment);
+        let is_attachment = |instance: &Instance| instance.kind == Kind::Organization(OrganizationKind::Attachment);
         self.previous.retain(|instance| is_attachment(instance) || !is_of_organization(instance));
 
         let has_only_data = self.instances.iter().all(|instance| instance.kind == Kind::Data);
@@ -317,7 +317,13 @@ impl State {
 
     /// Returns all lists of instances.
     pub(super) fn lists_mut(&mut self) -> [&mut Vec<Instance>; 5] {
-        [&mut self.instances, &mut self.previous, &mut self.consumers, &mut self.removed_parts, &mut self.organization]
+        [
+            &mut self.instances,
+            &mut self.previous,
+            &mut self.consumers,
+            &mut self.removed_fragments,
+            &mut self.organization,
+        ]
     }
 
     /// Sorts the instances, so that they can be searched, and no result depends on the file's order.

@@ -15,7 +15,7 @@ use super::context::{Context, only};
 use super::instance::{Instance, text_map};
 use super::kms::unknown_value;
 use crate::deployed::resources::{DeployedResources, Key, KeyPlace, grant_id, grant_principal};
-use crate::skip::{Kept, Part};
+use crate::skip::{Kept, Setting};
 
 /// The attributes of the block `constraints`.
 const CONSTRAINTS: [&str; 3] = ["encryption_context_equals", "encryption_context_subset", "source_arn"];
@@ -28,8 +28,8 @@ impl Context<'_> {
     /// Adds a grant, with the key's account as its issuer until [`find_issuer`](Self::find_issuer).
     pub(super) fn add_grant(&self, instance: &Instance, deployed: &mut DeployedResources) {
         let id = self.grant_id(instance);
-        let part = Part::Grant(Some(hex(&id.0)));
-        let Some(place) = self.find_key(instance, instance.text("key_id"), Some(&part), deployed) else {
+        let setting = Setting::Grant(Some(hex(&id.0)));
+        let Some(place) = self.find_key(instance, instance.text("key_id"), Some(&setting), deployed) else {
             return;
         };
 
@@ -38,7 +38,7 @@ impl Context<'_> {
         let Some(grantee) = instance.text("grantee_principal").filter(|_| is_known) else {
             let skip = place.gap(GapKind::KeySettings, "the plan does not know its grantee, operations or constraints");
             let skip = skip.late_if(self.state.is_plan, unknown_value(instance));
-            return deployed.report.skip(&definition, skip.keeping([Kept::Part(place.arn(), part)]));
+            return deployed.report.skip(&definition, skip.keeping([Kept::Setting(place.arn(), setting)]));
         };
         let blocks = instance.items("constraints");
         for block in blocks {

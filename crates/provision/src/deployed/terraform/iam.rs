@@ -14,7 +14,7 @@ use crate::deployed::repair::policy_concerns_kms;
 use crate::deployed::report::Definition;
 use crate::deployed::resources::{DeployedResources, Entity, Held, Holder, ManagedPolicy, SummarizedGap};
 use crate::holders::{HolderKind, HolderName, InlinePolicy};
-use crate::skip::{Harmless, Kept, Part, Skip};
+use crate::skip::{Harmless, Kept, Setting, Skip};
 
 impl Context<'_> {
     /// Returns the ARN that a holder or managed policy has or will have. `word` is its type in the ARN.
@@ -51,17 +51,18 @@ impl Context<'_> {
             return deployed.report.skip(&definition, skip);
         };
         self.note_guessed_account(instance, &arn, deployed);
-        for (name, value, parts) in [
+        for (name, value, settings) in [
             ("inline_policy", UnknownValue::Policy, unknown_inline_policies(instance)),
-            ("managed_policy_arns", UnknownValue::Attachment, vec![Part::AttachedPolicy(None)]),
-            ("permissions_boundary", UnknownValue::Boundary, vec![Part::Boundary]),
-            ("tags", UnknownValue::Tags, vec![Part::Tags]),
+            ("managed_policy_arns", UnknownValue::Attachment, vec![Setting::AttachedPolicy(None)]),
+            ("permissions_boundary", UnknownValue::Boundary, vec![Setting::Boundary]),
+            ("tags", UnknownValue::Tags, vec![Setting::Tags]),
         ] {
             if instance.is_unknown(name) {
                 let skip = Skip::permissions(Some(&arn), format!("the plan does not know its `{name}`")).late(value);
-                deployed
-                    .report
-                    .skip(&definition, skip.keeping(parts.into_iter().map(|part| Kept::Part(arn.clone(), part))));
+                deployed.report.skip(
+                    &definition,
+                    skip.keeping(settings.into_iter().map(|setting| Kept::Setting(arn.clone(), setting))),
+                );
             }
         }
 
@@ -117,8 +118,8 @@ impl Context<'_> {
         let arn = data.text("arn").unwrap_or_default();
         let is_its_kind = |kind: &HolderKind| arn.contains(&format!(":{}/", kind.word()));
         let kind = [HolderKind::Role, HolderKind::User].into_iter().find(is_its_kind);
-        let parts = (kind, account_id_of(arn), partition_of(arn), arn.rsplit('/').next());
-        if let (Some(kind), Some(account), Some(partition), Some(name)) = parts {
+        let segments = (kind, account_id_of(arn), partition_of(arn), arn.rsplit('/').next());
+        if let (Some(kind), Some(account), Some(partition), Some(name)) = segments {
             let holder = deployed.holder(kind, account, partition, name);
             if holder.entity.is_none() {
                 arn.clone_into(&mut holder.arn);
@@ -302,12 +303,12 @@ fn gap_if_about_kms(instance: &Instance, reason: &str) -> Skip {
 }
 
 /// Returns the policies in a role's `inline_policy` that a plan does not know.
-fn unknown_inline_policies(role: &Instance) -> Vec<Part> {
+fn unknown_inline_policies(role: &Instance) -> Vec<Setting> {
     if role.unknown.iter().any(|path| path.starts_with("inline_policy") && path != "inline_policy.policy") {
-        return vec![Part::InlinePolicy(None)];
+        return vec![Setting::InlinePolicy(None)];
     }
     let blocks = role.items("inline_policy").iter().filter(|block| block["policy"].is_null());
-    blocks.map(|block| Part::InlinePolicy(block["name"].as_str().map(str::to_owned))).collect()
+    blocks.map(|block| Setting::InlinePolicy(block["name"].as_str().map(str::to_owned))).collect()
 }
 
 /// Returns the holders that a resource gives a policy, each as its kind and its name if that is known.

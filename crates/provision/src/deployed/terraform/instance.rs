@@ -45,14 +45,14 @@ pub(super) enum Kind {
     ProvisionerHost,
     /// `aws_organizations_policy`, which may also be about tags or backups.
     ControlPolicy,
-    Organization(OrganizationPart),
+    Organization(OrganizationKind),
     /// A resource that may have keys or permissions, in a form that Keyrum does not read.
     Unread(Rule),
 }
 
 /// A resource that describes an organization's tree, or a policy's place in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OrganizationPart {
+pub(super) enum OrganizationKind {
     Organization,
     Unit,
     Account,
@@ -87,10 +87,10 @@ impl Kind {
             "aws_iam_user_group_membership" => Self::UserGroups,
             "null_resource" | "terraform_data" => Self::ProvisionerHost,
             "aws_organizations_policy" => Self::ControlPolicy,
-            "aws_organizations_organization" => Self::Organization(OrganizationPart::Organization),
-            "aws_organizations_organizational_unit" => Self::Organization(OrganizationPart::Unit),
-            "aws_organizations_account" => Self::Organization(OrganizationPart::Account),
-            "aws_organizations_policy_attachment" => Self::Organization(OrganizationPart::Attachment),
+            "aws_organizations_organization" => Self::Organization(OrganizationKind::Organization),
+            "aws_organizations_organizational_unit" => Self::Organization(OrganizationKind::Unit),
+            "aws_organizations_account" => Self::Organization(OrganizationKind::Account),
+            "aws_organizations_policy_attachment" => Self::Organization(OrganizationKind::Attachment),
             _ if let Some(rule) = Rule::of(name) => Self::Unread(rule),
             _ if let Some(kind) = name.strip_prefix("aws_iam_").and_then(Self::of_holder) => kind,
             _ => Rule::of_new_type(name).map_or(Self::Consumer, Self::Unread),

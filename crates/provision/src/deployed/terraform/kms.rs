@@ -16,7 +16,7 @@ use super::instance::{Instance, Kind};
 use super::outlook::generated_id;
 use crate::deployed::resources::{DeployedResources, Key, KeyPlace, SummarizedGap, missing_key, parse_key_id};
 use crate::description::WantedState;
-use crate::skip::{Harmless, Kept, Part, Skip};
+use crate::skip::{Harmless, Kept, Setting, Skip};
 
 /// The most new keys in a plan whose every unknown reference is a gap of its own. Each such gap concerns all new keys.
 const ITEMIZED_KEYS_MAX: usize = 16;
@@ -122,13 +122,13 @@ impl Context<'_> {
             report.skip(&definition, skip.late(UnknownValue::KeyState));
         }
         for name in ["is_enabled", "enabled", "tags"].into_iter().filter(|name| instance.is_unknown(name)) {
-            let (value, part) = if name == "tags" {
-                (UnknownValue::Tags, Part::Tags)
+            let (value, setting) = if name == "tags" {
+                (UnknownValue::Tags, Setting::Tags)
             } else {
-                (UnknownValue::KeyState, Part::KeyState)
+                (UnknownValue::KeyState, Setting::KeyState)
             };
             let skip = place.gap(GapKind::KeySettings, format!("the plan does not know its `{name}`"));
-            report.skip(&definition, skip.late(value).keeping([Kept::Part(place.arn(), part)]));
+            report.skip(&definition, skip.late(value).keeping([Kept::Setting(place.arn(), setting)]));
         }
 
         // A new key without `policy` gets the default one, unless a resource of its own may replace that.
@@ -168,12 +168,12 @@ impl Context<'_> {
     }
 
     /// Returns the key that a resource names by the ID or ARN in `text`. If that is not a loaded key, adds a gap instead.
-    /// The resource sets the key's `part`.
+    /// The resource sets the key's `setting`.
     pub(super) fn find_key(
         &self,
         instance: &Instance,
         text: Option<&str>,
-        part: Option<&Part>,
+        setting: Option<&Setting>,
         deployed: &mut DeployedResources,
     ) -> Option<KeyPlace> {
         let in_arn = text.and_then(KeyPlace::parse);
@@ -199,7 +199,7 @@ impl Context<'_> {
         } else if places.len() > 1 {
             let reason =
                 "its Region is unknown; load the raw state from `terraform state pull`, which names its provider";
-            let kept = places.iter().filter_map(|place| Some(Kept::Part(place.arn(), part?.clone())));
+            let kept = places.iter().filter_map(|place| Some(Kept::Setting(place.arn(), setting?.clone())));
             deployed
                 .report
                 .skip(&definition, Skip::gap(GapKind::KeySettings, reason).of_keys([id], None).keeping(kept));
@@ -209,7 +209,7 @@ impl Context<'_> {
 
     /// Applies an `aws_kms_key_policy`. It replaces the key's own `policy`, which is stale until the next refresh.
     pub(super) fn set_key_policy(&self, instance: &Instance, deployed: &mut DeployedResources) {
-        let Some(place) = self.find_key(instance, instance.text("key_id"), Some(&Part::KeyPolicy), deployed) else {
+        let Some(place) = self.find_key(instance, instance.text("key_id"), Some(&Setting::KeyPolicy), deployed) else {
             return;
         };
         if let Some(key) = deployed.keys.get_mut(&place) {

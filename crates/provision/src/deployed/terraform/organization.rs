@@ -11,7 +11,7 @@ use keyrum_state::{ControlPolicy, Organization, UNIT_DEPTH_MAX, check_organizati
 use keyrum_types::{AccountId, resource_of};
 use serde_json::{Value, json};
 
-use super::instance::{Instance, Kind, OrganizationPart};
+use super::instance::{Instance, Kind, OrganizationKind};
 use super::{Reading, values_of};
 use crate::defaults::OrganizationUse;
 use crate::deployed::report::{Definition, Report};
@@ -45,7 +45,7 @@ type Obstacle<'r> = (&'r Resource<'r>, String);
 /// The resources of AWS Organizations in all states and plans.
 #[derive(Default)]
 struct Resources<'a> {
-    parts: Vec<Resource<'a>>,
+    tree: Vec<Resource<'a>>,
     policies: Vec<Resource<'a>>,
     /// The attachments that a plan deletes, replaces or changes, as they are before it.
     previous_attachments: Vec<Resource<'a>>,
@@ -70,11 +70,11 @@ pub(in crate::deployed) fn load<'a>(
     let mut resources = Resources::default();
     for Reading(context) in readings {
         let resource = |instance: &'a Instance| Resource { definition: context.definition(instance), instance };
-        resources.parts.extend(context.state.organization.iter().map(resource));
+        resources.tree.extend(context.state.organization.iter().map(resource));
         let policies = context.state.instances.iter().filter(|instance| instance.kind == Kind::ControlPolicy);
         resources.policies.extend(policies.map(resource));
         let previous = |kind: Kind| context.state.previous.iter().filter(move |it| it.kind == kind).map(resource);
-        resources.previous_attachments.extend(previous(Kind::Organization(OrganizationPart::Attachment)));
+        resources.previous_attachments.extend(previous(Kind::Organization(OrganizationKind::Attachment)));
         resources.previous_policies.extend(previous(Kind::ControlPolicy));
     }
 
@@ -105,7 +105,10 @@ pub(in crate::deployed) fn load<'a>(
     };
 
     resources.policies.iter().for_each(|policy| report.skip(&policy.definition, policy.skip(reason)));
-    resources.parts.iter().for_each(|part| report.skip(&part.definition, Skip::harmless(Harmless::OtherService)));
+    resources
+        .tree
+        .iter()
+        .for_each(|resource| report.skip(&resource.definition, Skip::harmless(Harmless::OtherService)));
     Ok(None)
 }
 
@@ -175,16 +178,16 @@ impl Resource<'_> {
 }
 
 impl Resources<'_> {
-    fn of(&self, part: OrganizationPart) -> impl Iterator<Item = &Resource<'_>> {
-        self.parts.iter().filter(move |resource| resource.instance.kind == Kind::Organization(part))
+    fn of(&self, kind: OrganizationKind) -> impl Iterator<Item = &Resource<'_>> {
+        self.tree.iter().filter(move |resource| resource.instance.kind == Kind::Organization(kind))
     }
 
     /// Returns the organization with its policies, or `None` if no state has one.
     fn read(&self) -> Result<Option<Loaded<'_>>, Obstacle<'_>> {
-        let Some(main) = self.of(OrganizationPart::Organization).next() else {
+        let Some(main) = self.of(OrganizationKind::Organization).next() else {
             return Ok(None);
         };
-        if let Some(other) = self.of(OrganizationPart::Organization).find(|other| other.id() != main.id()) {
+        if let Some(other) = self.of(OrganizationKind::Organization).find(|other| other.id() != main.id()) {
             return Err((other, "the states have several organizations".to_owned()));
         }
 
@@ -246,7 +249,7 @@ impl Resources<'_> {
 
         // The parent of each unit and account. The state has none for an invited account.
         let mut parents = BTreeMap::new();
-        for resource in self.of(OrganizationPart::Unit).chain(self.of(OrganizationPart::Account)) {
+        for resource in self.of(OrganizationKind::Unit).chain(self.of(OrganizationKind::Account)) {
             let own = resource.id().ok_or_else(|| unknown(resource))?;
             let parent = resource.instance.text("parent_id");
             if resource.is_in(id) && parents.insert(own, parent).is_some_and(|other| other != parent) {
@@ -254,10 +257,10 @@ impl Resources<'_> {
             }
         }
 
-        let organizations = self.of(OrganizationPart::Organization);
+        let organizations = self.of(OrganizationKind::Organization);
         let listed = organizations.flat_map(|it| it.instance.items("accounts")).filter_map(|it| it["id"].as_str());
         // A policy can be attached only to a member.
-        let targets = self.of(OrganizationPart::Attachment).filter_map(|it| it.instance.text("target_id"));
+        let targets = self.of(OrganizationKind::Attachment).filter_map(|it| it.instance.text("target_id"));
         let accounts =
             listed.chain(parents.keys().copied()).chain(targets).filter_map(|id| id.parse::<AccountId>().ok());
         let members = accounts.chain([management_account]).map(|it| (it, units_above(&it.to_string(), root, &parents)));
@@ -275,7 +278,7 @@ impl Resources<'_> {
     /// Returns the targets of each policy, by its ID.
     fn targets(&self) -> Result<BTreeMap<&str, Vec<String>>, Obstacle<'_>> {
         let mut targets = BTreeMap::<_, Vec<_>>::new();
-        for attachment in self.of(OrganizationPart::Attachment) {
+        for attachment in self.of(OrganizationKind::Attachment) {
             let policy = attachment.require("policy_id")?;
             targets.entry(policy).or_default().push(attachment.require("target_id")?.to_owned());
         }
@@ -287,7 +290,7 @@ impl Resources<'_> {
         let known = BTreeSet::from_iter(self.policies.iter().filter_map(Resource::id).chain(FULL_ACCESS_IDS));
         let has_new_policy = self.policies.iter().any(|policy| policy.id().is_none());
         let targets = self.targets().unwrap_or_default();
-        for attachment in self.of(OrganizationPart::Attachment) {
+        for attachment in self.of(OrganizationKind::Attachment) {
             report.possible_gap(&attachment.definition);
             let skip = match attachment.instance.text("policy_id") {
                 Some(id) if known.contains(id) => continue,
@@ -307,7 +310,7 @@ impl Resources<'_> {
     /// loaded organization assumes `FullAWSAccess`, which such a target need not have.
     fn report_lost_allows(&self, report: &mut Report) {
         let detached = BTreeSet::from_iter(self.previous_attachments.iter().filter_map(Resource::attachment));
-        let attachments = self.of(OrganizationPart::Attachment);
+        let attachments = self.of(OrganizationKind::Attachment);
         // An unchanged resource does not undo a removal.
         let attached = Vec::from_iter(
             attachments.filter_map(|it| it.attachment().filter(|pair| it.instance.is_new || !detached.contains(pair))),
@@ -345,7 +348,7 @@ impl Resources<'_> {
     /// Returns a unit to which two resources give different parents. AWS cannot move a unit, so one of them is wrong.
     fn unit_with_two_parents(&self) -> Option<Obstacle<'_>> {
         let mut parents = BTreeMap::new();
-        self.of(OrganizationPart::Unit).find_map(|unit| {
+        self.of(OrganizationKind::Unit).find_map(|unit| {
             let (id, parent) = unit.id().zip(unit.instance.text("parent_id"))?;
             let other = parents.insert(id, parent).filter(|other| *other != parent)?;
             let problem = format!(

@@ -12,7 +12,7 @@ use super::iam::{memberships, named_holders};
 use super::instance::{Instance, Kind};
 use crate::deployed::resources::{DeployedResources, Held, KeyPlace, Removal, grant_id, is_same_policy};
 use crate::holders::{HolderKind, HolderName, InlinePolicy};
-use crate::skip::{Harmless, Kept, Part, Skip};
+use crate::skip::{Harmless, Kept, Setting, Skip};
 
 const STILL_DEFINED: &str = "the plan deletes it, but another resource still has it; check the plan without that file";
 
@@ -289,12 +289,12 @@ impl Context<'_> {
     pub(super) fn kept_policies(&self, instance: &Instance, arn: &str) -> Vec<Kept> {
         let previous = self.state.previous.iter().find(|previous| previous.address == instance.address);
         let known = |name: &str| instance.text(name).or_else(|| previous?.text(name)).map(str::to_owned);
-        let part = match instance.kind {
-            Kind::InlinePolicy(_) => Some(Part::InlinePolicy(known("name").or(Some(instance.address.clone())))),
-            Kind::ExclusiveAttached(_) => Some(Part::AttachedPolicy(None)),
-            _ => known("policy_arn").map(|arn| Part::AttachedPolicy(Some(arn))),
+        let setting = match instance.kind {
+            Kind::InlinePolicy(_) => Some(Setting::InlinePolicy(known("name").or(Some(instance.address.clone())))),
+            Kind::ExclusiveAttached(_) => Some(Setting::AttachedPolicy(None)),
+            _ => known("policy_arn").map(|arn| Setting::AttachedPolicy(Some(arn))),
         };
-        Vec::from_iter(part.map(|part| Kept::Part(arn.to_owned(), part)))
+        Vec::from_iter(setting.map(|setting| Kept::Setting(arn.to_owned(), setting)))
     }
 }
 

@@ -9,32 +9,32 @@ use keyrum_control::failover::{Gap, GapKind};
 use keyrum_state::{Identity, Organization, Role, User};
 
 use super::canonical_name::CanonicalName;
-use super::provenance::PartKind;
+use super::provenance::SettingKind;
 use crate::catalog::Catalog;
-use crate::skip::Part;
+use crate::skip::Setting;
 
-/// The parts of keys, roles and users that the files do not show.
-pub(super) struct UnknownParts<'c>(BTreeMap<CanonicalName, &'c BTreeSet<Part>>);
+/// The settings of keys, roles and users that the files do not show.
+pub(super) struct UnknownSettings<'c>(BTreeMap<CanonicalName, &'c BTreeSet<Setting>>);
 
-impl<'c> UnknownParts<'c> {
+impl<'c> UnknownSettings<'c> {
     pub(super) fn of(catalog: &'c Catalog) -> Self {
-        Self(catalog.unknown.parts.iter().map(|(arn, parts)| (CanonicalName::of_arn(arn), parts)).collect())
+        Self(catalog.unknown.settings.iter().map(|(arn, settings)| (CanonicalName::of_arn(arn), settings)).collect())
     }
 
     /// Returns those of the resource with an ARN.
-    pub(super) fn of_arn(&self, arn: &str) -> PartsOfResource<'c> {
-        PartsOfResource(self.0.get(&CanonicalName::of_arn(arn)).copied())
+    pub(super) fn of_arn(&self, arn: &str) -> SettingsOfResource<'c> {
+        SettingsOfResource(self.0.get(&CanonicalName::of_arn(arn)).copied())
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&CanonicalName, PartsOfResource<'c>)> {
-        self.0.iter().map(|(name, parts)| (name, PartsOfResource(Some(*parts))))
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&CanonicalName, SettingsOfResource<'c>)> {
+        self.0.iter().map(|(name, settings)| (name, SettingsOfResource(Some(*settings))))
     }
 
-    /// Gives `wanted` the value that `existing` has for each unknown part.
+    /// Gives `wanted` the value that `existing` has for each unknown setting.
     pub(super) fn fill_in(&self, wanted: &mut Identity, existing: &Identity) {
-        let unknown = PartsOfResource(self.0.get(&CanonicalName::of_identity(wanted)).copied());
+        let unknown = SettingsOfResource(self.0.get(&CanonicalName::of_identity(wanted)).copied());
         if let (Identity::Role(wanted), Identity::Role(existing), true) =
-            (&mut *wanted, existing, unknown.has(&Part::TrustPolicy))
+            (&mut *wanted, existing, unknown.has(&Setting::TrustPolicy))
         {
             wanted.trust = existing.trust.clone();
         }
@@ -47,58 +47,58 @@ impl<'c> UnknownParts<'c> {
             return;
         };
 
-        unknown.fill_in(PartKind::Tag, tags, old_tags);
-        unknown.fill_in(PartKind::InlinePolicy, policies, old_policies);
-        let is_unknown = |arn: &&String| unknown.covers(&PartKind::AttachedPolicy.part(arn));
+        unknown.fill_in(SettingKind::Tag, tags, old_tags);
+        unknown.fill_in(SettingKind::InlinePolicy, policies, old_policies);
+        let is_unknown = |arn: &&String| unknown.covers(&SettingKind::AttachedPolicy.named(arn));
         iam.attached.extend(old_iam.attached.iter().filter(is_unknown).cloned());
 
         // A principal that gets its first boundary has the placeholder, which denies everything.
         if let Some(boundary) = &old_iam.boundary_arn
-            && (unknown.has(&Part::Boundary) || unknown.has(&Part::AttachedPolicy(Some(boundary.clone()))))
+            && (unknown.has(&Setting::Boundary) || unknown.has(&Setting::AttachedPolicy(Some(boundary.clone()))))
         {
             iam.boundary_arn = Some(boundary.clone());
         }
     }
 }
 
-/// The unknown parts of one resource.
+/// The unknown settings of one resource.
 #[derive(Clone, Copy)]
-pub(super) struct PartsOfResource<'c>(Option<&'c BTreeSet<Part>>);
+pub(super) struct SettingsOfResource<'c>(Option<&'c BTreeSet<Setting>>);
 
-impl PartsOfResource<'_> {
-    pub(super) fn has(self, part: &Part) -> bool {
-        self.0.is_some_and(|parts| parts.contains(part))
+impl SettingsOfResource<'_> {
+    pub(super) fn has(self, setting: &Setting) -> bool {
+        self.0.is_some_and(|settings| settings.contains(setting))
     }
 
     /// Returns whether the tag, policy or grant with a name such as `tag team` is among them.
     pub(super) fn covers(self, name: &str) -> bool {
-        self.0.into_iter().flatten().any(|part| {
-            let (kind, own) = match part {
-                Part::Tags => (PartKind::Tag, &None),
-                Part::Grant(id) => (PartKind::Grant, id),
-                Part::InlinePolicy(name) => (PartKind::InlinePolicy, name),
-                Part::AttachedPolicy(arn) => (PartKind::AttachedPolicy, arn),
-                Part::KeyPolicy | Part::KeyState | Part::TrustPolicy | Part::Boundary => return false,
+        self.0.into_iter().flatten().any(|setting| {
+            let (kind, own) = match setting {
+                Setting::Tags => (SettingKind::Tag, &None),
+                Setting::Grant(id) => (SettingKind::Grant, id),
+                Setting::InlinePolicy(name) => (SettingKind::InlinePolicy, name),
+                Setting::AttachedPolicy(arn) => (SettingKind::AttachedPolicy, arn),
+                Setting::KeyPolicy | Setting::KeyState | Setting::TrustPolicy | Setting::Boundary => return false,
             };
-            own.as_ref().map_or(kind.is_kind_of(name), |own| kind.part(own) == name)
+            own.as_ref().map_or(kind.is_kind_of(name), |own| kind.named(own) == name)
         })
     }
 
     /// Adds the `existing` tags, policies or grants that are unknown to the `wanted` ones.
     pub(super) fn fill_in<V: Clone>(
         self,
-        kind: PartKind,
+        kind: SettingKind,
         wanted: &mut BTreeMap<String, V>,
         existing: &BTreeMap<String, V>,
     ) {
-        for (name, value) in existing.iter().filter(|(name, _)| self.covers(&kind.part(name))) {
+        for (name, value) in existing.iter().filter(|(name, _)| self.covers(&kind.named(name))) {
             wanted.entry(name.clone()).or_insert_with(|| value.clone());
         }
     }
 }
 
-/// Returns the files' organization, with the `stored` policies and units that they do not show. The failover check would
-/// take such a unit for a known one, so each comes with a gap.
+/// Returns the files' organization, with the `stored` policies and units that they do not show. The failover check
+/// would take such a unit for a known one, so each comes with a gap.
 pub(super) fn fill_in_organization(
     wanted: &Organization,
     stored: Option<&Organization>,
