@@ -447,7 +447,7 @@ impl Comparison<'_> {
     /// Returns whether a doubt is irrelevant on `side`, because that side allows every request that the lost one does.
     /// That is so if it allows all requests, or if it has every Allow of the lost side and no further Deny.
     fn dispels(&self, doubt: &Doubt, side: &Side<'_>, operation: GrantOperation) -> bool {
-        // The record omits the session policies, which could deny the request whatever the side's rules allow.
+        // The call log omits the session policies, which could deny the request whatever the side's rules allow.
         if *doubt == Doubt::SessionPolicy {
             return false;
         }

@@ -133,7 +133,7 @@ pub(crate) fn gaps(sites: &[Site<'_>]) -> Vec<Gap> {
 fn accounts_in(sites: &[Site<'_>]) -> BTreeSet<AccountId> {
     let mut accounts = BTreeSet::new();
     for site in sites {
-        accounts.extend(site.state.identities().filter_map(|record| record.identity.name().account()));
+        accounts.extend(site.state.identities().filter_map(|stored| stored.identity.name().account()));
         for key in site.state.all_keys() {
             let admitted = RegionalKey::new(site, key).principals(|rule| !rule.is_deny);
             accounts.extend(admitted.iter().filter_map(|name| keyrum_types::account_id_of(name)));

@@ -25,17 +25,17 @@ mod conditions;
 pub(crate) mod data_actions;
 mod diagnose;
 mod end_check;
-pub(crate) mod inventory;
+pub(crate) mod graph;
 pub(crate) mod join;
 pub(crate) mod key_names;
 mod names;
 mod problem;
-mod record;
 mod request;
 mod resource_policy;
 pub(crate) mod scene;
 pub(crate) mod services;
 mod subjects;
+mod tallies;
 pub(crate) mod unjudged;
 pub(crate) mod uses;
 pub(crate) mod warnings;
@@ -48,10 +48,10 @@ use keyrum_types::{Region, UnixMillis};
 
 use self::candidates::Candidates;
 use self::end_check::EndCheck;
-use self::inventory::{End, Holder, Inventory};
+use self::graph::{CopyGraph, End, Holder};
 use self::key_names::{EndKey, KeyAt};
-use self::record::{Record, Tally};
 use self::scene::Scene;
+use self::tallies::{Tallies, Tally};
 use self::uses::Reachable;
 use crate::consumer::Row;
 use crate::copy_result::{CopyEnd, CopyResult};
@@ -74,18 +74,18 @@ const ONE_WAY_NOTE: &str = "Objects that are written to a replication's destinat
 
 /// Returns a state without keys for each Region that has an end of a copy, but that the cluster lacks. Its loss matters
 /// too, as when a secret under an AWS managed key has a replica under a customer's.
-pub(crate) fn states_of_other_regions(inventory: &Inventory, regions: &[Region], states: &[State]) -> Vec<State> {
+pub(crate) fn states_of_other_regions(graph: &CopyGraph, regions: &[Region], states: &[State]) -> Vec<State> {
     let Some(model) = states.first() else {
         return Vec::new();
     };
 
-    let others = inventory.regions().into_iter().filter(|region| !regions.contains(region));
+    let others = graph.regions().into_iter().filter(|region| !regions.contains(region));
     Vec::from_iter(others.map(|region| {
         let mut state = State::new(region.clone());
         let raise = RaiseFeatureLevel { level: model.feature_level() }.into();
         // A model at the lowest level needs no raise.
         _ = apply_command(&mut state, None, UnixMillis(0), &raise);
-        model.identities().for_each(|record| state.suppose_identity(record.identity.clone()));
+        model.identities().for_each(|stored| state.suppose_identity(stored.identity.clone()));
         state
     }))
 }
@@ -98,30 +98,30 @@ pub(crate) fn examine(
     findings: &mut Findings,
     notes: &mut Footnotes,
 ) -> (Vec<CopyResult>, Vec<Reachable>) {
-    let (inventory, lost) = (scene.inventory, scene.lost.region());
+    let (graph, lost) = (scene.graph, scene.lost.region());
     let positions = HashMap::<_, _>::from_iter(keys.iter().enumerate().map(|(index, key)| (key.arn.clone(), index)));
     let mut candidates = Candidates::default();
     let (mut results, mut reachable) = (Vec::new(), Vec::new());
 
-    for index in (0..inventory.ends.len()).filter(|index| inventory.is_lost_with(*index, lost)) {
-        let holders = inventory.holders(index, lost, scene.to);
+    for index in (0..graph.ends.len()).filter(|index| graph.is_lost_with(*index, lost)) {
+        let holders = graph.holders(index, lost, scene.to);
         if holders.is_empty() || !is_selected(scene, index, &holders) {
             continue;
         }
 
-        let arns = BTreeSet::from_iter(inventory.keys_of(index).filter_map(EndKey::loaded).map(|key| key.arn()));
+        let arns = BTreeSet::from_iter(graph.keys_of(index).filter_map(EndKey::loaded).map(|key| key.arn()));
         let arns = Vec::from_iter(arns.into_iter().filter(|arn| positions.contains_key(arn)));
-        let mut record = Record::new(scene, findings, notes, &arns);
-        reachable.extend(EndCheck { scene, index, holders: &holders }.run(&mut candidates, &mut record));
+        let mut tallies = Tallies::new(scene, findings, notes, &arns);
+        reachable.extend(EndCheck { scene, index, holders: &holders }.run(&mut candidates, &mut tallies));
 
-        for (copy, tally) in record.finish() {
+        for (copy, tally) in tallies.finish() {
             let result = result_of(scene, copy, tally, &holders);
             arns.iter().for_each(|arn| add_to_key(&result, &mut keys[positions[arn]]));
             results.push(result);
         }
 
         notes.sentences.insert(SCOPE_NOTE.to_owned());
-        if inventory.ends[index].row == Row::Bucket && inventory.copies_of(index).all(|(_, copy)| copy.to == index) {
+        if graph.ends[index].row == Row::Bucket && graph.copies_of(index).all(|(_, copy)| copy.to == index) {
             notes.sentences.insert(ONE_WAY_NOTE.to_owned());
         }
     }
@@ -147,14 +147,14 @@ pub(crate) fn examine(
 /// Records each consumer in the lost Region that names only the keys of Regions whose loss is not checked. The check of
 /// such a key would report it otherwise.
 pub(crate) fn add_foreign_keys(
-    inventory: &Inventory,
+    graph: &CopyGraph,
     lost: &Region,
     (selection, to): (&Selection, Option<&Region>),
     findings: &mut Findings,
     notes: &mut Footnotes,
 ) {
     let is_never_lost = |key: &KeyAt| selection.has_direction || to == Some(&key.region);
-    for bystander in inventory.bystanders.iter().filter(|it| it.region.as_ref() == Some(lost)) {
+    for bystander in graph.bystanders.iter().filter(|it| it.region.as_ref() == Some(lost)) {
         let keys = || bystander.keys.iter();
         let is_selected = keys().any(|at| selection.includes_reference(at.key));
         if !bystander.names_only_foreign_keys() || !is_selected || !keys().all(is_never_lost) {
@@ -172,13 +172,13 @@ pub(crate) fn add_foreign_keys(
 }
 
 /// Names the data that is lost with each key that has neither a replica nor a copy.
-pub(crate) fn name_uncopied_data(inventory: &Inventory, lost: &Region, keys: &[KeyResult], findings: &mut [Finding]) {
+pub(crate) fn name_uncopied_data(graph: &CopyGraph, lost: &Region, keys: &[KeyResult], findings: &mut [Finding]) {
     for key in keys {
         let reference =
             key.account.parse().ok().zip(key.key_id.parse().ok()).map(|(account, id)| KeyRef { account, id });
-        let consumers = reference.and_then(|key| inventory.consumers_of(&KeyAt { region: lost.clone(), key }));
+        let consumers = reference.and_then(|key| graph.consumers_of(&KeyAt { region: lost.clone(), key }));
         let ends = consumers.into_iter().flat_map(|consumers| &consumers.ends);
-        let names = BTreeSet::from_iter(ends.map(|end| &inventory.ends[*end].name));
+        let names = BTreeSet::from_iter(ends.map(|end| &graph.ends[*end].name));
         if names.is_empty() {
             continue;
         }
@@ -200,15 +200,15 @@ pub(crate) fn note_about_exports(notes: &[Note]) -> Option<String> {
 /// Returns whether the user has selected one of the keys of an end or of its holders.
 fn is_selected(scene: &Scene<'_>, end: usize, holders: &[Holder]) -> bool {
     let ends = holders.iter().map(|holder| holder.end).chain([end]);
-    let mut keys = ends.flat_map(|end| scene.inventory.keys_of(end)).filter_map(EndKey::loaded);
+    let mut keys = ends.flat_map(|end| scene.graph.keys_of(end)).filter_map(EndKey::loaded);
     scene.selection.includes_all_keys() || keys.any(|at| scene.selection.includes_reference(at.key))
 }
 
 /// Returns a copy's entry in the report. If it has findings, `Report::conclude` later replaces its status and summary.
 fn result_of(scene: &Scene<'_>, index: usize, tally: Tally, holders: &[Holder]) -> CopyResult {
-    let inventory = scene.inventory;
-    let copy = &inventory.copies[index];
-    let (from, to) = (&inventory.ends[copy.from], &inventory.ends[copy.to]);
+    let graph = scene.graph;
+    let copy = &graph.copies[index];
+    let (from, to) = (&graph.ends[copy.from], &graph.ends[copy.to]);
     let end = |end: &End, key: &EndKey| CopyEnd {
         name: end.name.clone(),
         region: end.region.clone(),
@@ -217,7 +217,7 @@ fn result_of(scene: &Scene<'_>, index: usize, tally: Tally, holders: &[Holder]) 
     };
 
     let holder = holders.iter().find(|holder| holder.via == index).expect("only a holder's copy has a tally");
-    let place = list(&inventory.ends[holder.end].region);
+    let place = list(&graph.ends[holder.end].region);
     let (status, summary) = if tally.is_deferred {
         (Status::Deferred, "deferred until after the apply".to_owned())
     } else if !tally.accepted_by.is_empty() {
@@ -232,7 +232,7 @@ fn result_of(scene: &Scene<'_>, index: usize, tally: Tally, holders: &[Holder]) 
         name: copy.name.clone(),
         service: services::title(copy.row).to_owned(),
         source: end(from, &from.key),
-        target: end(to, inventory.target_key(copy)),
+        target: end(to, graph.target_key(copy)),
         status,
         summary,
         findings: tally.findings.into_iter().collect(),

@@ -25,6 +25,6 @@ pub(crate) enum Doubt {
     Resource(String),
     /// The surviving Region allows the request only for the lost Region's bucket, whose name this is.
     Bucket(String),
-    /// A recorded call had session policies, which the record omits.
+    /// A recorded call had session policies, which the call log omits.
     SessionPolicy,
 }

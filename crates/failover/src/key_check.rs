@@ -64,7 +64,7 @@ const OTHER_ACCOUNTS_NOTE: &str =
     "Other accounts can use some keys. Only those of their users and roles that Keyrum has were checked.";
 
 /// What has been recorded about one key.
-struct Record<'r> {
+struct KeyTally<'r> {
     findings: &'r mut Findings,
     cache: &'r mut Cache,
     finding_indexes: BTreeSet<usize>,
@@ -76,7 +76,7 @@ struct Record<'r> {
     is_deferred: bool,
 }
 
-impl Record<'_> {
+impl KeyTally<'_> {
     fn accept(&mut self, flag: Flag, name: &str) {
         self.accepted_by.insert(flag);
         self.notes.accept(flag, name);
@@ -137,7 +137,7 @@ impl<'s> KeyCheck<'s> {
 
         let principals = self.principals_with_uses(chosen, cache);
         self.add_notes(&principals, &mut notes.sentences);
-        let record = Record {
+        let tally = KeyTally {
             findings,
             cache,
             finding_indexes: BTreeSet::new(),
@@ -146,7 +146,7 @@ impl<'s> KeyCheck<'s> {
             accepted_by: BTreeSet::new(),
             is_deferred: false,
         };
-        self.judge(&principals, record)
+        self.judge(&principals, tally)
     }
 
     /// Returns the declared principals, and those that only this key's rules, a survivor's Deny or real calls name.
@@ -255,14 +255,14 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Records the key's findings, and returns its entry in the report.
-    fn judge(&self, principals: &[PrincipalUses<'_>], mut record: Record<'_>) -> KeyResult {
+    fn judge(&self, principals: &[PrincipalUses<'_>], mut tally: KeyTally<'_>) -> KeyResult {
         let key = self.lost.key;
         let is_in_use = !principals.is_empty();
 
         // If copies take the place of a replica, there is no survivor on which to attempt anything.
         let is_copied = self.relies_on_copies();
         let mut attempts = if is_copied { Vec::new() } else { self.attempts(principals) };
-        let granting_regions = self.settle_resource_grants(&mut attempts, &mut record);
+        let granting_regions = self.settle_resource_grants(&mut attempts, &mut tally);
 
         // Find the survivor that fails the fewest of all attempts. A tie goes to one without an obstacle.
         let failure_count = |survivor: &Survivor<'_>| -> usize {
@@ -273,22 +273,22 @@ impl<'s> KeyCheck<'s> {
 
         // Record what fails, and then what may fail although no attempt shows it.
         if is_copied {
-            self.add_direct_uses(principals, &mut record);
+            self.add_direct_uses(principals, &mut tally);
         } else {
-            self.add_failures(&attempts, best, &mut record);
-            self.add_failures_under_any_policy(&mut record);
-            self.add_unseen_callers(best, &mut record);
+            self.add_failures(&attempts, best, &mut tally);
+            self.add_failures_under_any_policy(&mut tally);
+            self.add_unseen_callers(best, &mut tally);
         }
-        self.add_consumers(principals, is_copied, &mut record);
-        self.add_total_denial(principals, &mut record);
-        let has_gap = self.add_gaps(is_in_use, &mut record);
-        self.add_unseen_users(principals, &mut record);
+        self.add_consumers(principals, is_copied, &mut tally);
+        self.add_total_denial(principals, &mut tally);
+        let has_gap = self.add_gaps(is_in_use, &mut tally);
+        self.add_unseen_users(principals, &mut tally);
         self.add_needs(&attempts);
         // A key that awaits its first import has no uses yet, but each Region will need its own import.
         match not_imported(&self.lost) {
-            Some(_) if self.outage.selection.accepts_key(key) => record.notes.accept(Flag::Key, &self.lost.name()),
+            Some(_) if self.outage.selection.accepts_key(key) => tally.notes.accept(Flag::Key, &self.lost.name()),
             Some(diagnosis) => {
-                record.finding_indexes.insert(record.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
+                tally.finding_indexes.insert(tally.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
             }
             None => {}
         }
@@ -303,11 +303,11 @@ impl<'s> KeyCheck<'s> {
                 && (is_narrowed || unproven(&self.lost, &[&survivor.regional], self.operations).is_empty())
         });
         let mut serving_regions = Vec::from_iter(serving_all.map(|survivor| survivor.regional.region().clone()));
-        if is_copied && !has_gap && record.finding_indexes.is_empty() && record.accepted_by.is_empty() {
+        if is_copied && !has_gap && tally.finding_indexes.is_empty() && tally.accepted_by.is_empty() {
             serving_regions = self.regions_with_all_copies();
         }
         let users = self.users(principals);
-        let (status, summary) = self.verdict_without_findings(&users, &serving_regions, is_copied, &record);
+        let (status, summary) = self.verdict_without_findings(&users, &serving_regions, is_copied, &tally);
         KeyResult {
             arn: self.lost.arn.clone(),
             key_id: key.id.to_string(),
@@ -318,16 +318,16 @@ impl<'s> KeyCheck<'s> {
             users,
             is_copied,
             survivors: serving_regions,
-            findings: record.finding_indexes.into_iter().collect(),
+            findings: tally.finding_indexes.into_iter().collect(),
             principals: principals.iter().flat_map(PrincipalUses::everyone).map(|actor| actor.id).collect(),
         }
     }
 
     /// Records each Allow for callers that no attempt stands for, unless a survivor provably has it too.
-    fn add_unseen_callers(&self, best: Option<&Survivor<'_>>, record: &mut Record<'_>) {
+    fn add_unseen_callers(&self, best: Option<&Survivor<'_>>, tally: &mut KeyTally<'_>) {
         // The fix for such a cause will change what the survivors allow.
         let is_in_policy = |cause: &Cause| matches!(cause, Cause::KeyPolicy | Cause::ControlPolicy);
-        if record.certain_causes.iter().any(|cause| *cause <= Cause::AliasTarget || is_in_policy(cause)) {
+        if tally.certain_causes.iter().any(|cause| *cause <= Cause::AliasTarget || is_in_policy(cause)) {
             return;
         }
 
@@ -347,31 +347,31 @@ impl<'s> KeyCheck<'s> {
             if !selection.includes_account_of(&root.name) {
                 continue;
             }
-            if self.accept_failures_of(&root, &[], record) {
+            if self.accept_failures_of(&root, &[], tally) {
                 continue;
             }
             let unnamed_role = unnamed_role_arn(self.lost.region(), account);
             if selection.accepts_principal(&unnamed_role) {
-                record.accept(Flag::Principal, &unnamed_role);
+                tally.accept(Flag::Principal, &unnamed_role);
                 continue;
             }
 
             let survivor = best.map(|survivor| &survivor.regional);
             let diagnosis = unseen_callers(&self.lost, survivor, &unproven);
             if let Some(gap) = self.unknown_value_behind(&diagnosis, None) {
-                self.add_gap(gap, record);
+                self.add_gap(gap, tally);
                 continue;
             }
 
             let denies = Vec::from_iter(unproven.denies.iter().map(|(_, deny)| &deny.place));
             let places = if denies.is_empty() { vec![&unproven.allow.place] } else { denies };
-            if self.accept_policies(&places, record) {
+            if self.accept_policies(&places, tally) {
                 continue;
             }
 
             let operations = unproven.operations;
             let failure = Failure { regional: &self.lost, actor: &root, peers: &[], operations, probe: None };
-            record.finding_indexes.insert(record.findings.add((diagnosis, None), Remark::default(), &failure));
+            tally.finding_indexes.insert(tally.findings.add((diagnosis, None), Remark::default(), &failure));
         }
     }
 
@@ -385,14 +385,14 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Returns whether the user accepts what some policies leave undecided, and records that.
-    fn accept_policies(&self, places: &[&Place], record: &mut Record<'_>) -> bool {
+    fn accept_policies(&self, places: &[&Place], tally: &mut KeyTally<'_>) -> bool {
         let names: Option<Vec<_>> = places.iter().map(|place| self.accepted_name(place)).collect();
-        names.iter().flatten().for_each(|name| record.accept(Flag::Gap, name));
+        names.iter().flatten().for_each(|name| tally.accept(Flag::Gap, name));
         names.is_some()
     }
 
     /// Records the gaps that may hide a failure, unless the key is broken anyway. Returns whether there are any.
-    fn add_gaps(&self, is_in_use: bool, record: &mut Record<'_>) -> bool {
+    fn add_gaps(&self, is_in_use: bool, tally: &mut KeyTally<'_>) -> bool {
         let selection = self.outage.selection;
         let mut has_gap = false;
         for gap in self.gaps.hiding_failures(self.key_use(is_in_use)) {
@@ -400,12 +400,12 @@ impl<'s> KeyCheck<'s> {
             if selection.accepts_gap(gap) || selection.accepts_key(self.lost.key) {
                 // A gap that names neither key nor principal is no sign of a use, so it leaves an unused key unused.
                 match (is_in_use || gap.is_specific(), selection.accepts_gap(gap)) {
-                    (true, true) => record.accept(Flag::Gap, &gap.name),
-                    (true, false) => record.accept(Flag::Key, &self.lost.name()),
+                    (true, true) => tally.accept(Flag::Gap, &gap.name),
+                    (true, false) => tally.accept(Flag::Key, &self.lost.name()),
                     (false, _) => {}
                 }
-            } else if record.certain_causes.is_empty() || !gap.keys.is_empty() {
-                self.add_gap(gap, record);
+            } else if tally.certain_causes.is_empty() || !gap.keys.is_empty() {
+                self.add_gap(gap, tally);
             }
         }
         has_gap
@@ -422,17 +422,13 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Records that the key's verdict depends on a gap.
-    fn add_gap(&self, gap: &Gap, record: &mut Record<'_>) {
+    fn add_gap(&self, gap: &Gap, tally: &mut KeyTally<'_>) {
         if self.outage.selection.accepts_gap(gap) {
-            record.accept(Flag::Gap, &gap.name);
+            tally.accept(Flag::Gap, &gap.name);
         } else if self.outage.selection.defers(gap) {
-            record.is_deferred = true;
+            tally.is_deferred = true;
         } else {
-            record.finding_indexes.insert(record.findings.add_key(
-                gaps::diagnosis(gap),
-                Some(gap),
-                Some(&self.lost.arn),
-            ));
+            tally.finding_indexes.insert(tally.findings.add_key(gaps::diagnosis(gap), Some(gap), Some(&self.lost.arn)));
         }
     }
 }

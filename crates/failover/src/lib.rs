@@ -152,10 +152,10 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
     loaded_gaps.extend(holder_paths::resolve(&cluster.states, &mut detached));
 
     // Join the consumers. A Region that has only an end of a copy can be lost too.
-    let inventory = copies::join::join(&loader_notes, &cluster.states);
-    let further_names = inventory.further_names();
+    let graph = copies::join::join(&loader_notes, &cluster.states);
+    let further_names = graph.further_names();
     resources.extend(&further_names);
-    let others = copies::states_of_other_regions(&inventory, &cluster.regions, &cluster.states);
+    let others = copies::states_of_other_regions(&graph, &cluster.regions, &cluster.states);
     let regions = Vec::from_iter(cluster.regions.iter().chain(others.iter().map(State::region)).cloned());
 
     let mut states = [cluster.states.clone(), others].concat();
@@ -217,7 +217,7 @@ pub fn check(cluster: &Cluster, request: &Request) -> Result<Report, CheckError>
             calls: &cluster.calls,
             gaps: &gaps,
             placeholders: &placeholders,
-            inventory: &inventory,
+            graph: &graph,
             audience: OnceCell::new(),
         };
         let mut outage = outage_check.run(&mut notes);

@@ -77,7 +77,7 @@ fn check_without(removals: &[Removal<'_>], check: &OutageCheck<'_>) -> Vec<Findi
 fn without(state: &State, removals: &[Removal<'_>]) -> State {
     let mut state = state.clone();
     for (actor, policies, _) in removals {
-        let identity = state.identity(&actor.caller.identity_name()).map(|record| record.identity.clone());
+        let identity = state.identity(&actor.caller.identity_name()).map(|stored| stored.identity.clone());
         if let Some(Identity::Role(mut role)) = identity {
             role.policies.retain(|name, _| !policies.contains(&name));
             role.iam.attached.retain(|arn| !policies.contains(&arn));

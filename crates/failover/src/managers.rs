@@ -29,7 +29,7 @@ pub(crate) fn conditions_of(policy: &StoredPolicy) -> BTreeSet<String> {
 
 /// Returns [`conditions_of`] all identity policies.
 pub(crate) fn conditions_of_identities(state: &State) -> BTreeSet<String> {
-    let policies = state.identities().flat_map(|record| match &record.identity {
+    let policies = state.identities().flat_map(|stored| match &stored.identity {
         Identity::Role(Role { policies, .. })
         | Identity::User(User { policies, .. })
         | Identity::Group(Group { policies, .. }) => Vec::from_iter(policies.values()),

@@ -10,7 +10,7 @@ use keyrum_types::Region;
 use crate::cohorts::{Cohorts, Treatment};
 use crate::compare::Cache;
 use crate::copies::audience::Audience;
-use crate::copies::inventory::Inventory;
+use crate::copies::graph::CopyGraph;
 use crate::copies::scene::{Scene, keys_of_copies};
 use crate::copies::{self, uses::Reachable};
 use crate::copy_result::CopyResult;
@@ -40,7 +40,7 @@ pub(crate) struct OutageCheck<'s> {
     pub(crate) calls: &'s RecordedCalls,
     pub(crate) gaps: &'s Gaps<'s>,
     pub(crate) placeholders: &'s Placeholders,
-    pub(crate) inventory: &'s Inventory,
+    pub(crate) graph: &'s CopyGraph,
     /// The cache of [`Self::audience`].
     pub(crate) audience: OnceCell<Audience>,
     /// What each user needs from the survivors.
@@ -53,7 +53,7 @@ impl OutageCheck<'_> {
         let mut selected = Vec::from_iter(self.lost.state.all_keys().filter(|key| self.selection.includes_key(key)));
         selected.retain(|key| !self.leaves_out_forwarded(key, notes));
         let sites = Vec::from_iter([self.lost].into_iter().chain(self.survivors.iter().copied()));
-        let is_idle = selected.is_empty() && self.inventory.copies.is_empty();
+        let is_idle = selected.is_empty() && self.graph.copies.is_empty();
         let cohorts = if is_idle { Cohorts::default() } else { Cohorts::new(&sites, |actor| self.treatment(actor)) };
 
         let mut cache = Cache::default();
@@ -68,7 +68,7 @@ impl OutageCheck<'_> {
 
         // `Report::conclude` fills in the summary.
         let mut findings = findings.finish(self.lost.interner);
-        copies::name_uncopied_data(self.inventory, self.lost.region(), &keys, &mut findings);
+        copies::name_uncopied_data(self.graph, self.lost.region(), &keys, &mut findings);
         let lost = self.lost.region().clone();
         Outage { lost, summary: String::new(), keys, copies, findings, warnings }
     }
@@ -97,9 +97,9 @@ impl OutageCheck<'_> {
         findings: &mut Findings,
         notes: &mut Footnotes,
     ) -> (Vec<CopyResult>, Vec<Finding>) {
-        let Self { lost, to, selection, calls, gaps, placeholders, inventory, .. } = *self;
-        copies::add_foreign_keys(inventory, lost.region(), (selection, to), findings, notes);
-        if inventory.copies.is_empty() {
+        let Self { lost, to, selection, calls, gaps, placeholders, graph, .. } = *self;
+        copies::add_foreign_keys(graph, lost.region(), (selection, to), findings, notes);
+        if graph.copies.is_empty() {
             return Default::default();
         }
 
@@ -114,9 +114,9 @@ impl OutageCheck<'_> {
             gaps,
             placeholders,
             cohorts,
-            inventory,
+            graph,
             audience: self.audience(),
-            keys: keys_of_copies(inventory, sites),
+            keys: keys_of_copies(graph, sites),
         };
         let (copies, reachable) = copies::examine(&scene, keys, findings, notes);
         for Reachable { principals, name, key_arn, regions } in reachable {
@@ -138,7 +138,7 @@ impl OutageCheck<'_> {
     /// Returns whether a principal is a role that only S3 assumes, for a copy. It has no work while either Region is down,
     /// so the copy's requests replace its uses.
     fn only_makes_copies(&self, actor: &Actor) -> bool {
-        actor.is_copying_role && self.inventory.has_replication_role(&actor.name)
+        actor.is_copying_role && self.graph.has_replication_role(&actor.name)
     }
 
     /// Repeats the check in changed copies of the Regions. Returns `None` if the lost Region is not among them.
@@ -159,7 +159,7 @@ impl OutageCheck<'_> {
             calls: self.calls,
             gaps: self.gaps,
             placeholders,
-            inventory: self.inventory,
+            graph: self.graph,
             audience: OnceCell::new(),
             // A repeated check looks for no split.
             needs: Needs::new(0),

@@ -73,13 +73,13 @@ impl Placeholders {
 
         // Find the managed policies and groups that are in use.
         let identities = Vec::from_iter(state.identities().cloned());
-        let settings = || identities.iter().filter_map(|record| record.identity.iam_settings());
+        let settings = || identities.iter().filter_map(|stored| stored.identity.iam_settings());
         let groups = BTreeSet::from_iter(settings().flat_map(|iam| &iam.groups));
         let attached = settings().flat_map(IamSettings::policy_arns).filter_map(|arn| PolicyArn::parse(arn));
         let attached = BTreeSet::from_iter(attached.map(|arn| (arn.account, arn.name.to_ascii_lowercase())));
 
-        for (number, record) in identities.iter().enumerate() {
-            match &record.identity {
+        for (number, stored) in identities.iter().enumerate() {
+            match &stored.identity {
                 Identity::Policy(policy)
                     if !attached.contains(&(Some(policy.account), policy.name.to_ascii_lowercase())) =>
                 {
@@ -132,8 +132,8 @@ impl Placeholders {
 
     /// Allows a placeholder everything that its policies do not deny.
     fn assume_allow(&mut self, state: &mut State, arn: &str) {
-        let record = new_holder(arn, 0).and_then(|blank| state.identity(&blank.name()).cloned());
-        let Some(mut holder) = record.map(|record| record.identity.clone()) else {
+        let stored = new_holder(arn, 0).and_then(|blank| state.identity(&blank.name()).cloned());
+        let Some(mut holder) = stored.map(|stored| stored.identity.clone()) else {
             return;
         };
         let (Identity::Role(Role { policies, .. }) | Identity::User(User { policies, .. })) = &mut holder else {
@@ -159,7 +159,7 @@ impl Placeholders {
         };
 
         let mut holder = match state.identity(&blank.name()) {
-            Some(record) => record.identity.clone(),
+            Some(stored) => stored.identity.clone(),
             None => {
                 let remark = Remark { text: DETACHED_REMARK.to_owned(), is_doubt: false };
                 self.remarks.extend(arn_of(state, &blank).map(|arn| (arn, remark)));
@@ -187,9 +187,9 @@ pub(crate) fn is_defined(state: &State, arn: &str) -> bool {
 
 /// Returns the [`key_rules`] of all policies of the role or user with an ARN.
 fn holder_rules(state: &State, arn: &str) -> Vec<Rc<Rule>> {
-    let record = new_holder(arn, 0).and_then(|blank| state.identity(&blank.name()).cloned());
+    let stored = new_holder(arn, 0).and_then(|blank| state.identity(&blank.name()).cloned());
     let Some(Identity::Role(Role { policies, iam, .. }) | Identity::User(User { policies, iam, .. })) =
-        record.as_ref().map(|record| &record.identity)
+        stored.as_ref().map(|stored| &stored.identity)
     else {
         return Vec::new();
     };

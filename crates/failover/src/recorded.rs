@@ -1,7 +1,7 @@
 //! Holds the distinct cryptographic calls that have succeeded on a cluster, so that `keyrum failover check` can test
 //! whether they would still succeed after the loss of a Region.
 //!
-//! They come from the cluster's *record*, its list of recent API calls, and also reveal callers that no policy names.
+//! They come from the cluster's call log, and also reveal callers that no policy names.
 //!
 //! A *declared* user or role is one that has been created in the cluster. A caller can also act as an *undeclared*
 //! role, which nobody has created.
@@ -19,7 +19,7 @@ use crate::probe::Probe;
 pub(crate) struct Calls {
     /// Each request, with the operations that used it.
     pub(crate) requests: BTreeMap<Probe, Operations>,
-    /// The operations that the principal has called from a session with session policies. The record omits those
+    /// The operations that the principal has called from a session with session policies. The call log omits those
     /// policies, so the check cannot tell whether they allow the replica too.
     pub(crate) with_session_policy: Operations,
 }
@@ -32,7 +32,7 @@ pub struct RecordedCalls {
     /// The ARNs or service names of the callers that are not declared users or roles, by key ARN. The declared ones
     /// are checked anyway.
     other_callers_by_key: BTreeMap<String, BTreeSet<String>>,
-    /// A sentence for the report that says which calls are missing, if the cluster's record is absent or incomplete.
+    /// A sentence for the report that says which calls are missing, if the cluster's call log is absent or incomplete.
     pub gap: Option<String>,
     /// The alias ARNs of the AWS managed keys that exist only because a forwarded service has used them.
     pub forwarded_aliases: BTreeSet<String>,
@@ -91,8 +91,8 @@ impl RecordedCalls {
     }
 }
 
-/// Returns the policy action of a recorded call. Only the source half of a ReEncrypt can be repeated, because the record
-/// lacks the destination's encryption context.
+/// Returns the policy action of a recorded call. Only the source half of a ReEncrypt can be repeated, because the call
+/// log lacks the destination's encryption context.
 pub(crate) fn action_of(operation: &str) -> Option<GrantOperation> {
     GrantOperation::from_name(if operation == "ReEncrypt" { "ReEncryptFrom" } else { operation })
 }
@@ -106,7 +106,7 @@ pub(crate) fn probe_of(key: Option<&str>, context: BTreeMap<String, String>, dec
         via_service: service.map(|(service, _)| service.to_owned()),
         source_arn: decision.source_arn.clone(),
         encryption_context: context,
-        // The record lacks parameters such as the algorithm. `compare` fills them in.
+        // The call log lacks parameters such as the algorithm. `compare` fills them in.
         conditions: BTreeMap::new(),
     }
 }

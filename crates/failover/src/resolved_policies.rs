@@ -30,7 +30,7 @@ pub(crate) fn apply(notes: &[Note], state: &mut State) {
         return;
     }
 
-    let resolved = Vec::from_iter(state.identities().filter_map(|record| resolve(record.identity.clone(), &by_owner)));
+    let resolved = Vec::from_iter(state.identities().filter_map(|stored| resolve(stored.identity.clone(), &by_owner)));
     resolved.into_iter().for_each(|identity| state.suppose_identity(identity));
 }
 

@@ -275,7 +275,7 @@ impl<'s> Site<'s> {
         let partition = self.region().partition();
         let account = actor.caller.account;
 
-        let identity = state.identity(&actor.caller.identity_name()).map(|record| &record.identity);
+        let identity = state.identity(&actor.caller.identity_name()).map(|stored| &stored.identity);
         let (owner, inline, boundary, iam) = match identity {
             Some(Identity::User(user)) => (user.arn(partition), &user.policies, &user.boundary, &user.iam),
             Some(Identity::Role(role)) => {

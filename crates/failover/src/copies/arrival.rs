@@ -5,13 +5,13 @@
 
 use keyrum_types::{GrantOperation, Region};
 
-use super::inventory::{DataLink, End, Holder, Precedence, Replication};
+use super::graph::{DataLink, End, Holder, Precedence, Replication};
 use super::key_names::EndKey;
 use super::problem::{Problem, give_own_key};
-use super::record::{Failure, Record};
 use super::request::{Request, Stock, Verdict};
 use super::scene::Scene;
 use super::services::{self, Service};
+use super::tallies::{Failure, Tallies};
 use crate::consumer::{Key, Row, Shown};
 use crate::diagnose::access::describe_deny;
 use crate::doubt::Doubt;
@@ -45,9 +45,9 @@ pub(super) struct Arrival<'a> {
 
 impl<'a> Arrival<'a> {
     pub(super) fn new(scene: &'a Scene<'a>, holder: Holder) -> Self {
-        let inventory = scene.inventory;
-        let copy = &inventory.copies[holder.copy];
-        Self { scene, holder, copy, from: &inventory.ends[copy.from], to: &inventory.ends[copy.to] }
+        let graph = scene.graph;
+        let copy = &graph.copies[holder.copy];
+        Self { scene, holder, copy, from: &graph.ends[copy.from], to: &graph.ends[copy.to] }
     }
 
     /// Returns whether the holder is the original, which has the data whether or not the copy works.
@@ -63,7 +63,7 @@ impl<'a> Arrival<'a> {
                 format!("No source confirms what {} needs from the keys of a copy.", services::title(self.copy.row));
             return vec![Problem::unverified(Kind::UnverifiedService, self.to, reason, "")];
         };
-        let holding = &scene.inventory.ends[self.holder.end];
+        let holding = &scene.graph.ends[self.holder.end];
         if let Some(problem) = scene.end_problem(holding) {
             let skipped = self.skipped_objects().filter(|it| it.breaks() && !self.is_held_by_original());
             return vec![skipped.unwrap_or(problem)];
@@ -72,7 +72,7 @@ impl<'a> Arrival<'a> {
         if self.is_held_by_original() {
             return Vec::from_iter(self.problem_of_origin(self.from, service));
         }
-        let key = if self.holder.end == self.copy.to { scene.inventory.target_key(self.copy) } else { &holding.key };
+        let key = if self.holder.end == self.copy.to { scene.graph.target_key(self.copy) } else { &holding.key };
         let mut problems = Vec::from_iter(self.rule_without_key().or_else(|| scene.key_problem(holding, key)));
         problems.extend(self.missing_key());
         problems.extend(self.skipped_objects());
@@ -141,12 +141,12 @@ impl<'a> Arrival<'a> {
     }
 
     /// Records what else may stop the copy, if the holder has no obstacle.
-    pub(super) fn examine(&self, record: &mut Record<'_>) {
+    pub(super) fn examine(&self, tallies: &mut Tallies<'_>) {
         let scene = self.scene;
         let service = Service::of(self.copy.row).expect("an unverified service is an obstacle");
-        let holding = &scene.inventory.ends[self.holder.end];
+        let holding = &scene.graph.ends[self.holder.end];
         if !matches!(holding.row, Row::Bucket | Row::Secret) {
-            self.denies_of_grants(holding).for_each(|problem| record.add(self.holder, problem));
+            self.denies_of_grants(holding).for_each(|problem| tallies.add(self.holder, problem));
         }
         if self.is_held_by_original() {
             return;
@@ -154,22 +154,22 @@ impl<'a> Arrival<'a> {
 
         let other = if self.holder.end == self.copy.to { self.from } else { self.to };
         if let Some(problem) = scene.end_problem(other).or_else(|| self.problem_of_origin(other, service)) {
-            return record.add(self.holder, problem);
+            return tallies.add(self.holder, problem);
         }
 
         if let Some(replication) = &self.copy.replication {
-            self.try_role(replication, record);
+            self.try_role(replication, tallies);
         } else if other.row != Row::Secret {
-            self.denies_of_grants(other).for_each(|problem| record.add(self.holder, problem));
+            self.denies_of_grants(other).for_each(|problem| tallies.add(self.holder, problem));
         }
         if self.from.row == Row::Table && self.from.account != self.to.account {
             let reason = "No source confirms what a global table in several accounts needs from its keys.".to_owned();
-            record.add(self.holder, Problem::unverified(Kind::UnverifiedService, self.to, reason, ""));
+            tallies.add(self.holder, Problem::unverified(Kind::UnverifiedService, self.to, reason, ""));
         }
     }
 
     /// Records what stops a bucket's rule at its source, if the target cannot be judged.
-    pub(super) fn examine_source(&self, record: &mut Record<'_>) {
+    pub(super) fn examine_source(&self, tallies: &mut Tallies<'_>) {
         let (scene, from) = (self.scene, self.from);
         let Some(replication) = self.copy.replication.as_ref().filter(|it| it.rule.opts_in == Shown::Known(true))
         else {
@@ -180,17 +180,17 @@ impl<'a> Arrival<'a> {
         }
 
         match (scene.key_problem(from, &from.key), &replication.rule.role, &replication.rule.filter) {
-            (Some(problem), ..) if problem.breaks() => record.add(self.holder, problem),
+            (Some(problem), ..) if problem.breaks() => tallies.add(self.holder, problem),
             (None, Shown::Known(role), Shown::Known(_)) => {
                 let source = Stock::shared(from, &from.key, self.to);
-                self.try_objects(&source, role, GrantOperation::Decrypt, &Remark::default(), record);
+                self.try_objects(&source, role, GrantOperation::Decrypt, &Remark::default(), tallies);
             }
             _ => {}
         }
     }
 
     /// Tries the requests that S3 makes with a rule's role.
-    fn try_role(&self, replication: &'a Replication, record: &mut Record<'_>) {
+    fn try_role(&self, replication: &'a Replication, tallies: &mut Tallies<'_>) {
         let (from, to, rule) = (self.from, self.to, &replication.rule);
         if !replication.may_opt_in() {
             return;
@@ -199,12 +199,12 @@ impl<'a> Arrival<'a> {
             (Shown::Known(role), Shown::Known(_)) => role,
             (Shown::Unknown(cause), _) | (_, Shown::Unknown(cause)) => {
                 let value = format!("the role or the filter of {}", self.copy.name);
-                return record.add(self.holder, Problem::unknown(to, &value, *cause));
+                return tallies.add(self.holder, Problem::unknown(to, &value, *cause));
             }
         };
         // The rule's key is no obstacle if the objects stay under SSE-S3.
         if let Some(problem) = self.scene.key_problem(to, &replication.key) {
-            return record.add(self.holder, problem);
+            return tallies.add(self.holder, problem);
         }
 
         let source = Stock::shared(from, &from.key, to);
@@ -212,7 +212,7 @@ impl<'a> Arrival<'a> {
         let needs = [(&source, GrantOperation::Decrypt), (&target, GrantOperation::Encrypt)];
         let mut is_allowed = true;
         for (stock, operation) in needs {
-            is_allowed &= self.try_objects(stock, role, operation, &Remark::default(), record);
+            is_allowed &= self.try_objects(stock, role, operation, &Remark::default(), tallies);
         }
 
         if is_allowed && target.bucket_keys.contains(&true) {
@@ -220,7 +220,7 @@ impl<'a> Arrival<'a> {
                         omits that.";
             let remark = Remark { text: text.to_owned(), is_doubt: true };
             let with_bucket_key = Stock { bucket_keys: &[true], ..target };
-            self.try_objects(&with_bucket_key, role, GrantOperation::Decrypt, &remark, record);
+            self.try_objects(&with_bucket_key, role, GrantOperation::Decrypt, &remark, tallies);
         }
     }
 
@@ -232,7 +232,7 @@ impl<'a> Arrival<'a> {
         role: &str,
         operation: GrantOperation,
         remark: &Remark,
-        record: &mut Record<'_>,
+        tallies: &mut Tallies<'_>,
     ) -> bool {
         let replication = self.copy.replication.as_ref().expect("only a rule has a role");
         let actor = self.scene.lost.actor(role, stock.end.account);
@@ -240,7 +240,7 @@ impl<'a> Arrival<'a> {
         named.retain(|tail| replication.may_take(tail));
 
         let mut tails = [stock.end.plain_tail(replication.prefix())].into_iter().chain(named);
-        tails.all(|tail| self.try_request(stock, role, operation, &tail, remark, record))
+        tails.all(|tail| self.try_request(stock, role, operation, &tail, remark, tallies))
     }
 
     /// Records why a role's request is not allowed whatever values the service leaves open. Returns whether it is.
@@ -251,11 +251,11 @@ impl<'a> Arrival<'a> {
         operation: GrantOperation,
         tail: &str,
         remark: &Remark,
-        record: &mut Record<'_>,
+        tallies: &mut Tallies<'_>,
     ) -> bool {
         let site = self.scene.site_of(stock.end).expect("both ends were found to have a site");
         let request = Request::new(self.scene, (site, stock), role, operation, tail);
-        record.tally(self.holder).principals.insert(request.actor.id);
+        tallies.tally(self.holder).principals.insert(request.actor.id);
 
         let all = Request::open_values([&request].into_iter());
         let verdicts = Vec::from_iter(all.requests.iter().map(|open| request.verdict(open, &all)));
@@ -276,7 +276,7 @@ impl<'a> Arrival<'a> {
         let principals = [request.actor.clone()];
         let failure = Failure { request: &request, verdict, principals: &principals, activity: None, remark };
         for problem in request.problems(verdict) {
-            record.add_failure(self.holder, problem, &failure);
+            tallies.add_failure(self.holder, problem, &failure);
         }
         false
     }

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::conditions::DataCondition;
 use super::data_actions::{DataActions, DataAllow, tells_callers_apart};
-use super::inventory::End;
+use super::graph::End;
 use super::key_names::EndKey;
 use super::resource_policy::ResourcePolicy;
 use super::services::{ROWS_WITH_USERS, Service};
@@ -340,7 +340,7 @@ fn permissions_of<'s>(
     actor: &Actor,
     cache: &mut HashMap<&'s str, Rc<Summary>>,
 ) -> (Permissions, String) {
-    let (inline, boundary, iam) = match state.identity(&actor.caller.identity_name()).map(|record| &record.identity) {
+    let (inline, boundary, iam) = match state.identity(&actor.caller.identity_name()).map(|tallies| &tallies.identity) {
         Some(Identity::User(User { policies, boundary, iam, .. })) => (policies, boundary, iam),
         Some(Identity::Role(role)) => (&role.policies, &role.boundary, &role.iam),
         _ => return Default::default(),

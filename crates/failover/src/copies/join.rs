@@ -1,4 +1,4 @@
-//! Joins the consumers of all files into an [`Inventory`].
+//! Joins the consumers of all files into a [`CopyGraph`].
 //!
 //! For example, one state has a bucket whose rule copies to `arn:aws:s3:::backup`, another has that bucket, and a third
 //! has their keys. The result is two ends with loaded keys, and one copy. Without the second state, the copy's target
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_state::State;
 use keyrum_types::{AccountId, account_id_of, region_of, resource_of};
 
-use super::inventory::{Bystander, DataLink, End, Inventory, Missing, Precedence, Replication};
+use super::graph::{Bystander, CopyGraph, DataLink, End, Missing, Precedence, Replication};
 use super::key_names::{EndKey, KeyNames};
 use super::names;
 use super::resource_policy::ResourcePolicy;
@@ -21,7 +21,7 @@ use crate::notes::{GapCause, Note};
 type Groups<'c> = BTreeMap<(Row, AccountId, &'c str), Vec<(usize, &'c Link)>>;
 
 struct Join {
-    inventory: Inventory,
+    graph: CopyGraph,
     key_names: KeyNames,
     /// The index of each end that has an ARN.
     by_arn: BTreeMap<(Row, String), usize>,
@@ -30,17 +30,17 @@ struct Join {
 }
 
 /// Returns the consumers among some notes, with their keys resolved in `states`.
-pub(crate) fn join(notes: &[Note], states: &[State]) -> Inventory {
+pub(crate) fn join(notes: &[Note], states: &[State]) -> CopyGraph {
     let consumers = Consumer::merged(&names::with_distinct_addresses(notes.iter().filter_map(|note| match note {
         Note::Consumer(consumer) => Some(&**consumer),
         _ => None,
     })));
     if consumers.is_empty() {
-        return Inventory::default();
+        return CopyGraph::default();
     }
 
-    let (inventory, by_arn, skipping_copies) = Default::default();
-    let mut join = Join { inventory, key_names: KeyNames::new(states), by_arn, skipping_copies };
+    let (graph, by_arn, skipping_copies) = Default::default();
+    let mut join = Join { graph, key_names: KeyNames::new(states), by_arn, skipping_copies };
     let (bystanders, holding): (Vec<_>, Vec<_>) =
         consumers.iter().partition(|consumer| matches!(consumer.row, Row::Regional | Row::Other));
     bystanders.into_iter().for_each(|consumer| join.add_bystander(consumer));
@@ -74,7 +74,7 @@ impl Join {
         if keys.is_empty() && unknown_key.is_none() {
             return;
         }
-        self.inventory.bystanders.push(Bystander {
+        self.graph.bystanders.push(Bystander {
             name: consumer.address.clone(),
             source: consumer.source.clone(),
             is_regional,
@@ -122,18 +122,18 @@ impl Join {
     }
 
     fn add_end(&mut self, end: End) -> usize {
-        let index = self.inventory.ends.len();
+        let index = self.graph.ends.len();
         if !end.arn.is_empty() {
             self.by_arn.entry((end.row, end.arn.clone())).or_insert(index);
         }
-        self.inventory.ends.push(end);
+        self.graph.ends.push(end);
         index
     }
 
     /// Adds an end that no file defines, of the same kind as the end `like`.
     fn add_undefined(&mut self, like: usize, name: &str, arn: &str, missing: Missing) -> usize {
         let cause = if let Missing::Link(cause) = missing { cause } else { GapCause::NotLoaded };
-        let like = &self.inventory.ends[like];
+        let like = &self.graph.ends[like];
         self.add_end(End {
             name: name.to_owned(),
             source: None,
@@ -155,7 +155,7 @@ impl Join {
     /// Returns the end with an ARN, to which the end `linking` refers.
     fn end_with_arn(&mut self, linking: usize, arn: &str) -> usize {
         // The original of replicated backups is a database.
-        let rows = [self.inventory.ends[linking].row, Row::Database];
+        let rows = [self.graph.ends[linking].row, Row::Database];
         match rows.into_iter().find_map(|row| self.by_arn.get(&(row, arn.to_owned()))) {
             Some(index) => *index,
             None => self.add_undefined(linking, resource_of(arn).unwrap_or(arn), arn, Missing::Resource),
@@ -174,11 +174,11 @@ impl Join {
                 DataLink { replication: Some(replication), ..new_copy(row, link, end, to) }
             }
             Peer::Disabled { bucket, role } => {
-                let inventory = &mut self.inventory;
-                inventory.replication_roles.extend(role.known().cloned());
+                let graph = &mut self.graph;
+                graph.replication_roles.extend(role.known().cloned());
                 let to = bucket.clone().and_then(|arn| self.by_arn.get(&(row, arn)));
-                if to.is_none_or(|to| inventory.ends[*to].region != consumer.region) {
-                    inventory.disabled_rules.insert(end, link.address.clone());
+                if to.is_none_or(|to| graph.ends[*to].region != consumer.region) {
+                    graph.disabled_rules.insert(end, link.address.clone());
                 }
                 return;
             }
@@ -230,7 +230,7 @@ impl Join {
         // S3 resolves a bare alias in the account of the role.
         let key = match &rule.key {
             Key::Unstated => EndKey::Unknown(GapCause::NotLoaded),
-            key => self.key_names.resolve(key, self.inventory.ends[to].region.as_ref(), bucket.account),
+            key => self.key_names.resolve(key, self.graph.ends[to].region.as_ref(), bucket.account),
         };
         Some(Replication { rule: rule.clone(), key, precedence, outranked })
     }
@@ -238,7 +238,7 @@ impl Join {
     fn add_replica(&mut self, original: usize, consumer: &Consumer, link: &Link, replica: &Replica) -> usize {
         let own_key = self.key_names.resolve(&replica.key, Some(&replica.region), consumer.account);
         // A table's replica has the same type of key as its table. A state names an AWS managed key by its ARN.
-        let key = match (&self.inventory.ends[original].key, own_key) {
+        let key = match (&self.graph.ends[original].key, own_key) {
             (of_table @ (EndKey::None | EndKey::Managed), EndKey::None | EndKey::Undefined(_))
             | (of_table @ EndKey::Unknown(_), EndKey::None)
                 if consumer.row == Row::Table =>
@@ -272,16 +272,16 @@ impl Join {
     fn add_group(&mut self, row: Row, name: &str, members: &[(usize, &Link)]) {
         for (position, (from, _)) in members.iter().enumerate() {
             for (to, link) in &members[position + 1..] {
-                if !self.inventory.copies_of(*from).any(|(_, copy)| copy.from == *to || copy.to == *to) {
+                if !self.graph.copies_of(*from).any(|(_, copy)| copy.from == *to || copy.to == *to) {
                     self.add_copy(DataLink { is_mutual: true, ..new_copy(row, link, *from, *to) });
                 }
             }
         }
 
-        let region = |member: usize| &self.inventory.ends[member].region;
+        let region = |member: usize| &self.graph.ends[member].region;
         let (first, link) = members[0];
         if members.iter().all(|(member, _)| region(*member) == region(first))
-            && self.inventory.ends[first].copies.is_empty()
+            && self.graph.ends[first].copies.is_empty()
         {
             let to = self.add_undefined(first, &format!("another member of {name}"), "", Missing::Resource);
             self.add_copy(DataLink { is_mutual: true, ..new_copy(row, link, first, to) });
@@ -290,8 +290,8 @@ impl Join {
 
     /// Adds a copy, unless it stays within one Region or does not concern KMS.
     fn add_copy(&mut self, copy: DataLink) {
-        let Inventory { ends, copies, open_copies, replication_roles, local_originals, broad_copies, .. } =
-            &mut self.inventory;
+        let CopyGraph { ends, copies, open_copies, replication_roles, local_originals, broad_copies, .. } =
+            &mut self.graph;
         let (from, to) = (&ends[copy.from], &ends[copy.to]);
         if from.region.is_some() && from.region == to.region {
             local_originals.insert(copy.to, copy.from);
@@ -324,30 +324,30 @@ impl Join {
     }
 
     /// Indexes the consumers by their keys.
-    fn finish(self) -> Inventory {
-        let mut inventory = self.inventory;
-        names::add_destinations(&mut inventory);
-        for index in 0..inventory.ends.len() {
-            let is_defined = inventory.ends[index].missing.is_none();
-            for key in Vec::from_iter(inventory.keys_of(index).cloned()) {
+    fn finish(self) -> CopyGraph {
+        let mut graph = self.graph;
+        names::add_destinations(&mut graph);
+        for index in 0..graph.ends.len() {
+            let is_defined = graph.ends[index].missing.is_none();
+            for key in Vec::from_iter(graph.keys_of(index).cloned()) {
                 match key {
-                    EndKey::Loaded(key) => _ = inventory.by_key.entry(key).or_default().ends.insert(index),
-                    EndKey::Unknown(_) if is_defined => _ = inventory.with_unknown_key.ends.insert(index),
+                    EndKey::Loaded(key) => _ = graph.by_key.entry(key).or_default().ends.insert(index),
+                    EndKey::Unknown(_) if is_defined => _ = graph.with_unknown_key.ends.insert(index),
                     _ => {}
                 }
             }
         }
 
-        for (index, bystander) in inventory.bystanders.iter_mut().enumerate() {
+        for (index, bystander) in graph.bystanders.iter_mut().enumerate() {
             bystander.skipped_by = bystander.bucket.as_ref().and_then(|arn| self.skipping_copies.get(arn)?.clone());
             for key in &bystander.keys {
-                inventory.by_key.entry(key.clone()).or_default().bystanders.push(index);
+                graph.by_key.entry(key.clone()).or_default().bystanders.push(index);
             }
             if bystander.unknown_key.is_some() {
-                inventory.with_unknown_key.bystanders.push(index);
+                graph.with_unknown_key.bystanders.push(index);
             }
         }
-        inventory
+        graph
     }
 }
 

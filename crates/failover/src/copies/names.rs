@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::inventory::{DataLink, Inventory};
+use super::graph::{CopyGraph, DataLink};
 use crate::consumer::{Consumer, Row};
 
 /// Returns the consumers, with the addresses that several resources have told apart.
@@ -76,7 +76,7 @@ fn address_among(own: &Consumer, namesakes: &[&Consumer]) -> String {
 }
 
 /// Adds the destination to the names of the copies that one resource declares for several.
-pub(super) fn add_destinations(Inventory { ends, copies, .. }: &mut Inventory) {
+pub(super) fn add_destinations(CopyGraph { ends, copies, .. }: &mut CopyGraph) {
     let destination = |copy: &DataLink| match &ends[copy.to].region {
         Some(region) if copy.row != Row::Bucket => region.as_str(),
         _ => ends[copy.to].name.as_str(),

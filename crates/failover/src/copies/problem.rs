@@ -3,7 +3,7 @@
 use keyrum_service::check_state;
 use keyrum_types::{KeySpec, KeyState, Region};
 
-use super::inventory::{End, Missing};
+use super::graph::{End, Missing};
 use super::key_names::{EndKey, KeyAt};
 use super::scene::Scene;
 use crate::findings::{Diagnosis, Fix, unreachable};

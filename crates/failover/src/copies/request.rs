@@ -14,7 +14,7 @@ use keyrum_server::service_call::ServiceCall;
 use keyrum_types::{AliasName, GrantOperation, ManagedService};
 
 use super::audience::RequestContext;
-use super::inventory::End;
+use super::graph::End;
 use super::key_names::EndKey;
 use super::scene::Scene;
 use crate::compare::location_keys;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_types::Region;
 
 use super::audience::Audience;
-use super::inventory::{End, Inventory};
+use super::graph::{CopyGraph, End};
 use super::key_names::{EndKey, KeyAt};
 use crate::cohorts::Cohorts;
 use crate::gaps::Gaps;
@@ -29,21 +29,18 @@ pub(crate) struct Scene<'s> {
     pub(crate) gaps: &'s Gaps<'s>,
     pub(crate) placeholders: &'s Placeholders,
     pub(crate) cohorts: &'s Cohorts,
-    pub(crate) inventory: &'s Inventory,
+    pub(crate) graph: &'s CopyGraph,
     pub(crate) audience: &'s Audience,
     /// The result of [`keys_of_copies`].
     pub(crate) keys: BTreeMap<&'s KeyAt, RegionalKey<'s>>,
 }
 
 /// Returns the keys in some Regions that the ends of copies have.
-pub(crate) fn keys_of_copies<'s>(
-    inventory: &'s Inventory,
-    sites: &[&'s Site<'s>],
-) -> BTreeMap<&'s KeyAt, RegionalKey<'s>> {
+pub(crate) fn keys_of_copies<'s>(graph: &'s CopyGraph, sites: &[&'s Site<'s>]) -> BTreeMap<&'s KeyAt, RegionalKey<'s>> {
     let mut keys = BTreeMap::new();
-    let ends = inventory.copies.iter().flat_map(|copy| [copy.from, copy.to]);
+    let ends = graph.copies.iter().flat_map(|copy| [copy.from, copy.to]);
     for end in BTreeSet::from_iter(ends) {
-        for at in inventory.keys_of(end).filter_map(EndKey::loaded) {
+        for at in graph.keys_of(end).filter_map(EndKey::loaded) {
             if let Some(site) = sites.iter().find(|site| *site.region() == at.region)
                 && let Some(key) = site.state.key(at.key)
             {

@@ -16,7 +16,7 @@ use keyrum_authz::matches_wildcards;
 use keyrum_types::{ArnParts, resource_of};
 
 use super::data_actions::replace_variables;
-use super::inventory::End;
+use super::graph::End;
 use super::services::Service;
 use crate::consumer::{Invented, Row};
 use crate::resolved_policies::PLACEHOLDER_PREFIX;

@@ -3,7 +3,7 @@
 use keyrum_types::Region;
 use keyrum_types::text::shell_quote;
 
-use super::inventory::Bystander;
+use super::graph::Bystander;
 use crate::findings::{Diagnosis, Fix};
 use crate::kind::Kind;
 use crate::report::Cause;

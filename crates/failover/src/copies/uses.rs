@@ -19,12 +19,12 @@ use keyrum_types::Region;
 use super::audience::{Access, actions_of};
 use super::candidates::{Candidates, Tried};
 use super::data_actions::DataActions;
-use super::inventory::{Holder, Replication};
+use super::graph::{Holder, Replication};
 use super::problem::Problem;
-use super::record::{Failure, Record};
 use super::request::{Request, Stock, Verdict};
 use super::scene::Scene;
 use super::services::{DataUse, UseKind};
+use super::tallies::{Failure, Tallies};
 use crate::consumer::Shown;
 use crate::doubt::Doubt;
 use crate::findings::Remark;
@@ -108,14 +108,15 @@ pub(super) struct Found {
 }
 
 impl UseCheck<'_> {
-    pub(super) fn run(&self, candidates: &mut Candidates, record: &mut Record<'_>, found: &mut Found) {
+    pub(super) fn run(&self, candidates: &mut Candidates, tallies: &mut Tallies<'_>, found: &mut Found) {
         let surviving = self.standbys.iter().map(|standby| (&standby.stock, standby.is_original));
         let stocks = Vec::from_iter([(&self.lost, false)].into_iter().chain(surviving));
-        candidates.try_each(self.scene, &stocks, self.data_use.operation, |group| self.try_group(group, record, found));
+        candidates
+            .try_each(self.scene, &stocks, self.data_use.operation, |group| self.try_group(group, tallies, found));
     }
 
     /// Tries the first of some principals, which stands for all.
-    fn try_group(&self, group: &[Rc<Actor>], record: &mut Record<'_>, found: &mut Found) -> Tried {
+    fn try_group(&self, group: &[Rc<Actor>], tallies: &mut Tallies<'_>, found: &mut Found) -> Tried {
         let actor = &group[0];
         if !self.may_be_user(actor) {
             return Tried::Settled;
@@ -127,7 +128,7 @@ impl UseCheck<'_> {
             let request =
                 Request::new(self.scene, (self.scene.lost, &self.lost), &actor.name, operation, &interest.tail);
             if !request.may_be_allowed() {
-                self.add_reader_of_other_key(&request, (group, &interest), record);
+                self.add_reader_of_other_key(&request, (group, &interest), tallies);
                 break;
             }
 
@@ -136,7 +137,7 @@ impl UseCheck<'_> {
             if requests.any(Request::depends_on_end) {
                 tried = Tried::OnlyForThisEnd;
             }
-            if !self.compare(&request, &successors, (group, &interest), record, found) {
+            if !self.compare(&request, &successors, (group, &interest), tallies, found) {
                 return Tried::OnlyForThisEnd;
             }
         }
@@ -149,7 +150,7 @@ impl UseCheck<'_> {
         &self,
         request: &Request<'_>,
         (group, interest): (&[Rc<Actor>], &Interest),
-        record: &mut Record<'_>,
+        tallies: &mut Tallies<'_>,
     ) {
         if self.data_use.kind != UseKind::Read || interest.access() < Access::Allowed {
             return;
@@ -174,7 +175,7 @@ impl UseCheck<'_> {
             activity: Some(format!("{} {} in {region}", self.data_use.verb, end.name)),
             remark: Remark::default(),
         };
-        record.add_failure(other.standby.holder, Problem::unverified(Kind::DataAction, end, reason, fix), &failure);
+        tallies.add_failure(other.standby.holder, Problem::unverified(Kind::DataAction, end, reason, fix), &failure);
     }
 
     /// Returns false for a principal that shows nothing about what the end is for, or that the user has not selected.
@@ -306,7 +307,7 @@ impl UseCheck<'_> {
         request: &Request<'_>,
         successors: &[Successor<'_>],
         (group, interest): (&[Rc<Actor>], &Interest),
-        record: &mut Record<'_>,
+        tallies: &mut Tallies<'_>,
         found: &mut Found,
     ) -> bool {
         let all = Request::open_values([request].into_iter().chain(successors.iter().map(|it| &it.request)));
@@ -330,13 +331,13 @@ impl UseCheck<'_> {
             if serving.is_empty() {
                 let closest = failing.into_iter().min_by_key(|(successor, verdict)| rank(successor, verdict));
                 let (successor, verdict) = closest.expect("every principal has a successor");
-                self.add_failure(successor, verdict, (group, self.remark(request, &original, interest)), record);
+                self.add_failure(successor, verdict, (group, self.remark(request, &original, interest)), tallies);
                 return false;
             }
 
             if interest.access() > Access::None {
                 let holding = serving.iter().filter(|standby| standby.may_have(&interest.tail));
-                holding.for_each(|standby| record.add_users(standby.holder, group));
+                holding.for_each(|standby| tallies.add_users(standby.holder, group));
                 self.add_reachable(group, &serving, found);
             }
         }
@@ -384,7 +385,7 @@ impl UseCheck<'_> {
         successor: &Successor<'_>,
         verdict: &Verdict,
         (group, mut remark): (&[Rc<Actor>], Remark),
-        record: &mut Record<'_>,
+        tallies: &mut Tallies<'_>,
     ) {
         let Successor { standby, request, .. } = successor;
         let (end, region) = (standby.stock.end, standby.site.region());
@@ -419,7 +420,7 @@ impl UseCheck<'_> {
         };
         let failure = Failure { request, verdict, principals: group, activity: Some(activity), remark };
         for problem in problems {
-            record.add_failure(standby.holder, problem, &failure);
+            tallies.add_failure(standby.holder, problem, &failure);
         }
     }
 

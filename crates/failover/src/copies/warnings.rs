@@ -15,10 +15,10 @@ use crate::report::{Cause, Finding, Status};
 
 /// Returns the warnings about the secrets of the lost Region.
 pub(crate) fn warnings(scene: &Scene<'_>) -> Vec<Finding> {
-    let (inventory, selection) = (scene.inventory, scene.selection);
+    let (graph, selection) = (scene.graph, scene.selection);
     let mut warnings = Vec::new();
-    for copy in inventory.copies.iter().filter(|copy| copy.row == Row::Secret) {
-        let (from, to) = (&inventory.ends[copy.from], &inventory.ends[copy.to]);
+    for copy in graph.copies.iter().filter(|copy| copy.row == Row::Secret) {
+        let (from, to) = (&graph.ends[copy.from], &graph.ends[copy.to]);
         let is_selected = match &from.key {
             EndKey::Loaded(at) => selection.includes_reference(at.key),
             EndKey::Undefined(_) => selection.includes_all_keys(),

@@ -15,10 +15,10 @@ use keyrum_service::check_state;
 use keyrum_types::Region;
 use keyrum_types::text::shell_quote;
 
-use super::{KeyCheck, Record};
+use super::{KeyCheck, KeyTally};
 use crate::attempt::PrincipalUses;
 use crate::consumer::Row;
-use crate::copies::inventory::{Bystander, End, Holder, KeyConsumers, partial_copy_name};
+use crate::copies::graph::{Bystander, End, Holder, KeyConsumers, partial_copy_name};
 use crate::copies::key_names::{EndKey, KeyAt};
 use crate::copies::services::Service;
 use crate::copies::unjudged::{foreign_key, gap};
@@ -40,17 +40,17 @@ impl<'s> KeyCheck<'s> {
     }
 
     pub(super) fn consumers(&self) -> &'s KeyConsumers {
-        self.outage.inventory.consumers_of(&self.key_at()).unwrap_or(&NO_CONSUMERS)
+        self.outage.graph.consumers_of(&self.key_at()).unwrap_or(&NO_CONSUMERS)
     }
 
     pub(super) fn holders(&self, end: usize) -> Vec<Holder> {
-        self.outage.inventory.holders(end, self.lost.region(), self.outage.to)
+        self.outage.graph.holders(end, self.lost.region(), self.outage.to)
     }
 
     /// Returns the end whose copies have an end's data: itself, or else its original in the same Region.
     fn end_with_data_of(&self, end: usize) -> usize {
-        let inventory = self.outage.inventory;
-        if inventory.ends[end].copies.is_empty() { inventory.local_original(end).unwrap_or(end) } else { end }
+        let graph = self.outage.graph;
+        if graph.ends[end].copies.is_empty() { graph.local_original(end).unwrap_or(end) } else { end }
     }
 
     /// Returns whether no surviving Region has the key, or may have it.
@@ -60,21 +60,20 @@ impl<'s> KeyCheck<'s> {
 
     /// Returns the ends in the key's Region whose files do not show their keys.
     pub(super) fn ends_with_unknown_key(&self) -> impl Iterator<Item = usize> {
-        let inventory = self.outage.inventory;
-        let is_here = |end: &usize| inventory.ends[*end].region.as_ref().is_none_or(|it| it == self.lost.region());
-        inventory.with_unknown_key.ends.iter().copied().filter(is_here)
+        let graph = self.outage.graph;
+        let is_here = |end: &usize| graph.ends[*end].region.as_ref().is_none_or(|it| it == self.lost.region());
+        graph.with_unknown_key.ends.iter().copied().filter(is_here)
     }
 
     /// Returns whether the key has no replica, but may have copies of its data instead.
     pub(super) fn relies_on_copies(&self) -> bool {
-        let inventory = self.outage.inventory;
+        let graph = self.outage.graph;
         let has_copy = |end: usize| !self.holders(end).is_empty();
-        let may_have_copy = |end: usize| {
-            has_copy(self.end_with_data_of(end)) || inventory.possible_copy(&inventory.ends[end]).is_some()
-        };
+        let may_have_copy =
+            |end: usize| has_copy(self.end_with_data_of(end)) || graph.possible_copy(&graph.ends[end]).is_some();
         // Only a plan has so little evidence of what a key is for that the mere possibility counts.
         let is_planned =
-            |end: &usize| inventory.keys_of(*end).any(|key| *key == EndKey::Unknown(GapCause::KnownAfterApply));
+            |end: &usize| graph.keys_of(*end).any(|key| *key == EndKey::Unknown(GapCause::KnownAfterApply));
 
         self.lacks_replica()
             && !self.operations.is_empty()
@@ -87,52 +86,52 @@ impl<'s> KeyCheck<'s> {
         let mut regions = Vec::from_iter(self.outage.survivors.iter().map(|site| site.region().clone()));
         for end in &self.consumers().ends {
             let holders = self.holders(self.end_with_data_of(*end));
-            let region_of = |holder: &Holder| self.outage.inventory.ends[holder.end].region.as_ref();
+            let region_of = |holder: &Holder| self.outage.graph.ends[holder.end].region.as_ref();
             regions.retain(|region| holders.iter().any(|holder| region_of(holder) == Some(region)));
         }
         regions
     }
 
     /// Records what the key's consumers mean for it, apart from the verdicts on their copies.
-    pub(super) fn add_consumers(&self, principals: &[PrincipalUses<'_>], is_copied: bool, record: &mut Record<'_>) {
-        let inventory = self.outage.inventory;
+    pub(super) fn add_consumers(&self, principals: &[PrincipalUses<'_>], is_copied: bool, tally: &mut KeyTally<'_>) {
+        let graph = self.outage.graph;
         let consumers = self.consumers();
 
         // A key that has neither a replica nor a copy breaks through its uses. A database needs none of those.
         let is_narrowed = !self.outage.selection.includes_all_principals() || self.screening.is_empty();
         let names_ends = is_copied || (self.lacks_replica() && principals.is_empty() && !is_narrowed);
         for index in &consumers.ends {
-            let (end, holders) = (&inventory.ends[*index], self.holders(*index));
+            let (end, holders) = (&graph.ends[*index], self.holders(*index));
             // The check of its copy reports an end that names this key from another Region.
-            if !end.copies.is_empty() && !inventory.is_lost_with(*index, self.lost.region()) {
+            if !end.copies.is_empty() && !graph.is_lost_with(*index, self.lost.region()) {
                 continue;
             }
 
             if holders.is_empty() && names_ends {
-                self.add_uncopied_end(*index, record);
+                self.add_uncopied_end(*index, tally);
             } else if !holders.is_empty() {
-                self.add_partial_copy(*index, &holders, is_copied, record);
-            } else if let Some(rule) = inventory.disabled_rules.get(index).filter(|_| !self.lacks_replica()) {
+                self.add_partial_copy(*index, &holders, is_copied, tally);
+            } else if let Some(rule) = graph.disabled_rules.get(index).filter(|_| !self.lacks_replica()) {
                 let problem = format!("{} has no copy in another Region", end.name);
                 let reason = format!("The rule of {rule} is disabled.");
                 let diagnosis = gap(Kind::UncopiedEnd, problem, reason, "Enable that rule", &end.name);
-                self.add_consumer_finding(diagnosis, (&end.name, end.source.as_ref()), record);
+                self.add_consumer_finding(diagnosis, (&end.name, end.source.as_ref()), tally);
             } else {
-                self.list(&end.name, "It has no copy in another Region.", record);
+                self.list(&end.name, "It has no copy in another Region.", tally);
             }
         }
 
-        for bystander in consumers.bystanders.iter().map(|index| &inventory.bystanders[*index]) {
-            self.add_bystander(bystander, is_copied, record);
+        for bystander in consumers.bystanders.iter().map(|index| &graph.bystanders[*index]) {
+            self.add_bystander(bystander, is_copied, tally);
         }
         if is_copied {
-            self.add_unknown_consumers(record);
+            self.add_unknown_consumers(tally);
         }
     }
 
-    fn add_uncopied_end(&self, index: usize, record: &mut Record<'_>) {
-        let (inventory, original) = (self.outage.inventory, self.end_with_data_of(index));
-        let end = &inventory.ends[index];
+    fn add_uncopied_end(&self, index: usize, tally: &mut KeyTally<'_>) {
+        let (graph, original) = (self.outage.graph, self.end_with_data_of(index));
+        let end = &graph.ends[index];
         let is_original_copied = !self.holders(original).is_empty();
         // A read replica has only its original's data, whereas a bucket can have objects of its own.
         if is_original_copied && end.row != Row::Bucket {
@@ -145,12 +144,10 @@ impl<'s> KeyCheck<'s> {
         let problem = format!("has no replica, and {name} has no copy in {target}");
 
         let diagnosis = if is_original_copied {
-            let reason = format!(
-                "It gets objects from {}, which has a copy, but may have others.",
-                inventory.ends[original].name
-            );
+            let reason =
+                format!("It gets objects from {}, which has a copy, but may have others.", graph.ends[original].name);
             gap(Kind::UncopiedEnd, problem, reason, "Replicate it", name)
-        } else if let Some((reason, fix)) = inventory.possible_copy(end) {
+        } else if let Some((reason, fix)) = graph.possible_copy(end) {
             gap(Kind::UndefinedEnd, problem, reason, fix, name)
         } else if Service::of(end.row).is_none() {
             let reason = "The check does not know whether its data is needed after a failover.".to_owned();
@@ -161,32 +158,32 @@ impl<'s> KeyCheck<'s> {
             let (cause, kind, problem) = (Cause::NotCopied, Kind::UncopiedEnd, Some(problem));
             Diagnosis { cause, kind, region: None, place: None, problem, reason, fix: Fix::Text(fix) }
         };
-        self.add_consumer_finding(diagnosis, named, record);
+        self.add_consumer_finding(diagnosis, named, tally);
     }
 
     /// Records a gap if a bucket's rules copy only some of its objects. A key with a replica only lists that.
-    fn add_partial_copy(&self, index: usize, holders: &[Holder], is_copied: bool, record: &mut Record<'_>) {
-        let inventory = self.outage.inventory;
-        let outgoing = holders.iter().map(|holder| &inventory.copies[holder.copy]).filter(|copy| copy.from == index);
+    fn add_partial_copy(&self, index: usize, holders: &[Holder], is_copied: bool, tally: &mut KeyTally<'_>) {
+        let graph = self.outage.graph;
+        let outgoing = holders.iter().map(|holder| &graph.copies[holder.copy]).filter(|copy| copy.from == index);
         let rules = Vec::from_iter(outgoing.filter_map(|copy| copy.replication.as_ref()));
         if rules.is_empty() || !rules.iter().all(|rule| rule.is_partial()) {
             return;
         }
 
-        let End { name, source, .. } = &inventory.ends[index];
+        let End { name, source, .. } = &graph.ends[index];
         let problem = format!("has no replica, and only a part of {name} is copied");
         let reason =
             "A filter, or a rule of higher priority that skips SSE-KMS, leaves out the other objects.".to_owned();
         let own_name = partial_copy_name(name);
         if !is_copied {
-            return self.list(&own_name, &format!("Only a part of {name} is copied. {reason}"), record);
+            return self.list(&own_name, &format!("Only a part of {name} is copied. {reason}"), tally);
         }
         let diagnosis = gap(Kind::PartialCopy, problem, reason, "Copy the whole bucket", &own_name);
         let name = if self.outage.selection.accepts_name(name) { name } else { &own_name };
-        self.add_consumer_finding(diagnosis, (name, source.as_ref()), record);
+        self.add_consumer_finding(diagnosis, (name, source.as_ref()), tally);
     }
 
-    fn add_bystander(&self, bystander: &Bystander, is_copied: bool, record: &mut Record<'_>) {
+    fn add_bystander(&self, bystander: &Bystander, is_copied: bool, tally: &mut KeyTally<'_>) {
         if bystander.is_regional {
             return;
         }
@@ -207,22 +204,22 @@ impl<'s> KeyCheck<'s> {
             let reason = "The check does not know what that resource keeps under the key.".to_owned();
             gap(Kind::UnjudgedConsumer, problem, reason, "Give it a multi-Region key", name)
         } else {
-            return self.list(name, "The check has no rules for its type.", record);
+            return self.list(name, "The check has no rules for its type.", tally);
         };
-        self.add_consumer_finding(diagnosis, (name, bystander.source.as_ref()), record);
+        self.add_consumer_finding(diagnosis, (name, bystander.source.as_ref()), tally);
     }
 
     /// Records the consumers in the key's Region whose files do not show their keys, because each may have this one.
-    fn add_unknown_consumers(&self, record: &mut Record<'_>) {
-        let inventory = self.outage.inventory;
+    fn add_unknown_consumers(&self, tally: &mut KeyTally<'_>) {
+        let graph = self.outage.graph;
         let ends = self.ends_with_unknown_key().flat_map(|index| {
-            let End { name, source, .. } = &inventory.ends[index];
-            inventory.keys_of(index).filter_map(move |key| match key {
+            let End { name, source, .. } = &graph.ends[index];
+            graph.keys_of(index).filter_map(move |key| match key {
                 EndKey::Unknown(cause) => Some((name, source, *cause)),
                 _ => None,
             })
         });
-        let bystanders = inventory.with_unknown_key.bystanders.iter().map(|index| &inventory.bystanders[*index]);
+        let bystanders = graph.with_unknown_key.bystanders.iter().map(|index| &graph.bystanders[*index]);
         let bystanders = bystanders.filter(|it| it.region.as_ref().is_none_or(|region| region == self.lost.region()));
 
         for (name, source, cause) in
@@ -230,8 +227,8 @@ impl<'s> KeyCheck<'s> {
         {
             let is_planned = cause == GapCause::KnownAfterApply;
             if is_planned && self.outage.selection.defers_unknown {
-                record.notes.deferred.insert(name.clone());
-                record.is_deferred = true;
+                tally.notes.deferred.insert(name.clone());
+                tally.is_deferred = true;
                 continue;
             }
 
@@ -242,31 +239,31 @@ impl<'s> KeyCheck<'s> {
                 ("The files do not show that key.", "Check a state that has it")
             };
             let diagnosis = gap(Kind::UnknownCopyValue, problem, reason.to_owned(), fix, name);
-            self.add_consumer_finding(diagnosis, (name, source.as_ref()), record);
+            self.add_consumer_finding(diagnosis, (name, source.as_ref()), tally);
         }
     }
 
     /// Records a finding about a consumer, unless the user accepts that consumer or the key.
-    fn add_consumer_finding(&self, diagnosis: Diagnosis, (name, source): Named<'_>, record: &mut Record<'_>) {
+    fn add_consumer_finding(&self, diagnosis: Diagnosis, (name, source): Named<'_>, tally: &mut KeyTally<'_>) {
         let selection = self.outage.selection;
         let breaks = diagnosis.cause.breaks();
         if selection.accepts_consumer(name, breaks) {
-            record.accept(Flag::Gap, name);
+            tally.accept(Flag::Gap, name);
         } else if selection.accepts_key(self.lost.key) {
-            record.accept(Flag::Key, &self.lost.name());
+            tally.accept(Flag::Key, &self.lost.name());
         } else {
             if breaks {
-                record.certain_causes.insert(diagnosis.cause);
+                tally.certain_causes.insert(diagnosis.cause);
             }
             let subject = Subject { name, source, keys: std::slice::from_ref(&self.lost.arn), ..Subject::default() };
-            record.finding_indexes.insert(record.findings.add_about(diagnosis, Remark::default(), &subject));
+            tally.finding_indexes.insert(tally.findings.add_about(diagnosis, Remark::default(), &subject));
         }
     }
 
     /// Lists a consumer that leaves the key's verdict as it is.
-    fn list(&self, name: &str, reason: &str, record: &mut Record<'_>) {
+    fn list(&self, name: &str, reason: &str, tally: &mut KeyTally<'_>) {
         let detail = format!("It names {} in {}. {reason}", self.lost.name(), self.lost.region());
-        record.notes.not_seen.insert(NotSeen::consumer(name, detail));
-        record.notes.unjudged_consumers.insert(name.to_owned());
+        tally.notes.not_seen.insert(NotSeen::consumer(name, detail));
+        tally.notes.unjudged_consumers.insert(name.to_owned());
     }
 }

@@ -19,13 +19,13 @@ use std::rc::Rc;
 
 use keyrum_authz::{PrincipalMatch, matches_wildcards};
 
-use super::{KeyCheck, Record};
+use super::{KeyCheck, KeyTally};
 use crate::attempt::PrincipalUses;
 use crate::compare::Use;
 use crate::consumer::{Row, Shown};
 use crate::copies::audience::{Access, Reach, actions_of};
 use crate::copies::data_actions::DataActions;
-use crate::copies::inventory::End;
+use crate::copies::graph::End;
 use crate::copies::key_names::EndKey;
 use crate::copies::services::{ROWS_WITH_USERS, TABLE_STREAM_ACTION, writer_of_context};
 use crate::findings::{Diagnosis, Fix, Remark, Subject};
@@ -91,14 +91,14 @@ struct Consumers<'c> {
 
 impl<'s> KeyCheck<'s> {
     /// Records the uses that no copy covers.
-    pub(super) fn add_direct_uses(&self, principals: &[PrincipalUses<'_>], record: &mut Record<'_>) {
+    pub(super) fn add_direct_uses(&self, principals: &[PrincipalUses<'_>], tally: &mut KeyTally<'_>) {
         let consumers = self.consumers_with_audience();
         let mut uncovered = BTreeMap::<(Uncovered, Remark), (Vec<Rc<Actor>>, Operations)>::new();
         for principal in principals {
             let actor = &principal.comparison.lost.actor;
             let remark = self.outage.placeholders.remark(&actor.name).cloned().unwrap_or_default();
-            for (reason, actors, operations) in self.uncovered_uses(principal, &consumers, record) {
-                if !self.accept_failures_of(&actors[0], &actors[1..], record) {
+            for (reason, actors, operations) in self.uncovered_uses(principal, &consumers, tally) {
+                if !self.accept_failures_of(&actors[0], &actors[1..], tally) {
                     let (all, all_operations) = uncovered.entry((reason, remark.clone())).or_default();
                     all.extend(actors);
                     *all_operations |= operations;
@@ -109,27 +109,27 @@ impl<'s> KeyCheck<'s> {
         for ((reason, remark), (principals, operations)) in uncovered {
             let diagnosis = self.describe_uncovered(&reason, &principals);
             if diagnosis.cause.breaks() && !remark.is_doubt {
-                record.certain_causes.insert(diagnosis.cause);
+                tally.certain_causes.insert(diagnosis.cause);
             }
             let (keys, account) = (std::slice::from_ref(&self.lost.arn), Some(self.lost.key.account));
             let subject = Subject { keys, account, principals: &principals, operations, ..Subject::default() };
-            record.finding_indexes.insert(record.findings.add_about(diagnosis, remark, &subject));
+            tally.finding_indexes.insert(tally.findings.add_about(diagnosis, remark, &subject));
         }
     }
 
     fn consumers_with_audience(&self) -> Consumers<'s> {
-        let (inventory, audience) = (self.outage.inventory, self.outage.audience());
+        let (graph, audience) = (self.outage.graph, self.outage.audience());
         let own = self.consumers();
         let holding = own.ends.iter().flat_map(|end| self.holders(*end)).map(|holder| holder.end);
         let indexes = BTreeSet::from_iter(own.ends.iter().copied().chain(holding));
-        let ends = Vec::from_iter(indexes.into_iter().map(|index| &inventory.ends[index]));
+        let ends = Vec::from_iter(indexes.into_iter().map(|index| &graph.ends[index]));
 
         let mut services = BTreeSet::from_iter(ends.iter().map(|end| end.service.as_str()));
         let mut regional_actions = DataActions::default();
         if ends.iter().any(|end| end.row == Row::Table) {
             regional_actions.add(DataActions::of(&[TABLE_STREAM_ACTION]));
         }
-        for bystander in own.bystanders.iter().map(|index| &inventory.bystanders[*index]) {
+        for bystander in own.bystanders.iter().map(|index| &graph.bystanders[*index]) {
             services.insert(&bystander.service);
             if bystander.is_regional {
                 regional_actions.add(DataActions::of_service(&bystander.service));
@@ -152,7 +152,7 @@ impl<'s> KeyCheck<'s> {
                 unknown.insert(cause);
             }
         }
-        for key in self.ends_with_unknown_key().flat_map(|end| inventory.keys_of(end)) {
+        for key in self.ends_with_unknown_key().flat_map(|end| graph.keys_of(end)) {
             if let EndKey::Unknown(cause) = key {
                 unknown.insert(*cause);
             }
@@ -177,7 +177,7 @@ impl<'s> KeyCheck<'s> {
         &self,
         principal: &PrincipalUses<'_>,
         consumers: &Consumers<'_>,
-        record: &mut Record<'_>,
+        tally: &mut KeyTally<'_>,
     ) -> Vec<UncoveredUse> {
         let actor = &principal.comparison.lost.actor;
         let allowed = operations_of(principal.uses.iter()) & Operations::cryptographic();
@@ -191,7 +191,7 @@ impl<'s> KeyCheck<'s> {
             .collect();
         let mut uncovered = self.uses_through_services(principal, allowed, consumers);
         if called.is_empty() {
-            uncovered.extend(self.permitted_direct_uses(principal, consumers, record));
+            uncovered.extend(self.permitted_direct_uses(principal, consumers, tally));
         } else {
             uncovered.push((Uncovered::RecordedCall, vec![actor.clone()], called));
         }
@@ -238,7 +238,7 @@ impl<'s> KeyCheck<'s> {
         &self,
         principal: &PrincipalUses<'_>,
         consumers: &Consumers<'_>,
-        record: &mut Record<'_>,
+        tally: &mut KeyTally<'_>,
     ) -> Vec<UncoveredUse> {
         let side = &principal.comparison.lost;
         let uses = principal.uses.iter().filter(|usage| self.is_direct(side, usage));
@@ -264,7 +264,7 @@ impl<'s> KeyCheck<'s> {
         }
         for (access, actors) in by_access {
             if access >= Access::Conditional {
-                record.notes.sentences.insert(ASSUMPTION.to_owned());
+                tally.notes.sentences.insert(ASSUMPTION.to_owned());
             } else {
                 uncovered.push((Uncovered::Direct { is_certain: is_known && access == Access::None }, actors, direct));
             }

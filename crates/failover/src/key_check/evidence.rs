@@ -18,7 +18,7 @@
 
 use keyrum_types::key_arn;
 
-use super::{KeyCheck, Record};
+use super::{KeyCheck, KeyTally};
 use crate::attempt::PrincipalUses;
 use crate::findings::{Diagnosis, Fix};
 use crate::flag::Flag;
@@ -37,19 +37,19 @@ use crate::values::OTHER_ACCOUNT;
 
 impl KeyCheck<'_> {
     /// Records the gap of a key without evidence, unless the key is broken anyway.
-    pub(super) fn add_unseen_users(&self, principals: &[PrincipalUses<'_>], record: &mut Record<'_>) {
-        if !record.certain_causes.is_empty() || !self.needs_evidence() || self.has_evidence(principals) {
+    pub(super) fn add_unseen_users(&self, principals: &[PrincipalUses<'_>], tally: &mut KeyTally<'_>) {
+        if !tally.certain_causes.is_empty() || !self.needs_evidence() || self.has_evidence(principals) {
             return;
         }
 
         let selection = self.outage.selection;
         if selection.accepts_key(self.lost.key) {
-            record.accept(Flag::Key, &self.lost.name());
+            tally.accept(Flag::Key, &self.lost.name());
         } else if selection.accepts_unseen_users() {
-            record.accept(Flag::Gap, UNSEEN_USERS);
+            tally.accept(Flag::Gap, UNSEEN_USERS);
         } else {
             let gap = Gap::new(UNSEEN_USERS, GapKind::Permissions, "");
-            record.finding_indexes.insert(record.findings.add_key(diagnosis(), Some(&gap), Some(&self.lost.arn)));
+            tally.finding_indexes.insert(tally.findings.add_key(diagnosis(), Some(&gap), Some(&self.lost.arn)));
         }
     }
 
@@ -65,7 +65,7 @@ impl KeyCheck<'_> {
 
     /// Returns whether the key serves only copies of data that need no using request.
     fn needs_no_user(&self) -> bool {
-        self.outage.inventory.needs_no_user(&self.key_at(), self.loses_every_region())
+        self.outage.graph.needs_no_user(&self.key_at(), self.loses_every_region())
     }
 
     fn loses_every_region(&self) -> bool {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use keyrum_authz::PrincipalKind;
 use keyrum_types::{GrantOperation, Region, resource_of};
 
-use super::{KeyCheck, Record};
+use super::{KeyCheck, KeyTally};
 use crate::attempt::{Attempt, Survivor};
 use crate::cohorts::Representative;
 use crate::compare::{Cache, Decision};
@@ -50,7 +50,7 @@ impl<'a> Explanation<'a> {
 impl<'s> KeyCheck<'s> {
     /// Records the causes of the attempts that no survivor is known to serve, except for those *accepted* with a flag
     /// such as `--accept-key`.
-    pub(super) fn add_failures(&self, attempts: &[Attempt<'_>], best: Option<&Survivor<'_>>, record: &mut Record<'_>) {
+    pub(super) fn add_failures(&self, attempts: &[Attempt<'_>], best: Option<&Survivor<'_>>, tally: &mut KeyTally<'_>) {
         let mut reported_classes = BTreeSet::new();
         let mut split_cohorts = BTreeSet::new();
         for attempt in attempts {
@@ -58,17 +58,17 @@ impl<'s> KeyCheck<'s> {
             if self.survivors.iter().any(|survivor| attempt.is_served_by(survivor)) {
                 continue;
             }
-            if self.accept_attempt(attempt, record) {
+            if self.accept_attempt(attempt, tally) {
                 continue;
             }
 
             if let Some(unknown) = self.survivors.iter().find_map(|survivor| self.may_serve(attempt, survivor)) {
-                unknown.into_iter().for_each(|gap| self.add_gap(gap, record));
+                unknown.into_iter().for_each(|gap| self.add_gap(gap, tally));
                 continue;
             }
 
             let is_shared = if let Some(places) = self.accepted_doubts(attempt) {
-                self.accept_policies(&Vec::from_iter(&places), record);
+                self.accept_policies(&Vec::from_iter(&places), tally);
                 places.iter().all(is_shared_by_peers)
             } else {
                 // Report a catch-all only if nothing has been reported yet for this principal and class of operations.
@@ -79,14 +79,14 @@ impl<'s> KeyCheck<'s> {
                 }
                 let explanation =
                     self.explain_undecided(attempt).unwrap_or_else(|| self.explain_failure(attempt, best));
-                self.add_explanation(attempt, explanation, record)
+                self.add_explanation(attempt, explanation, tally)
             };
 
             // If the cause or its fix is the principal's own, each of its peers has another one.
             if !is_shared && !attempt.peers.is_empty() && split_cohorts.insert(actor.id) {
                 let peers = attempt.peers.iter().cloned().map(Representative::alone).collect();
-                let principals = self.principals_with_uses(peers, record.cache);
-                self.add_failures(&self.attempts(&principals), best, record);
+                let principals = self.principals_with_uses(peers, tally.cache);
+                self.add_failures(&self.attempts(&principals), best, tally);
             }
         }
     }
@@ -129,7 +129,7 @@ impl<'s> KeyCheck<'s> {
     pub(super) fn settle_resource_grants(
         &self,
         attempts: &mut Vec<Attempt<'_>>,
-        record: &mut Record<'_>,
+        tally: &mut KeyTally<'_>,
     ) -> Option<Vec<&'s Region>> {
         let grant_count = self.lost.resource_grant_count;
         let survivor = self.survivors.iter().min_by_key(|it| it.obstacle.is_some()).filter(|_| grant_count > 0)?;
@@ -144,20 +144,16 @@ impl<'s> KeyCheck<'s> {
 
         let regions = self.regions_that_serve_create_grant();
         if !regions.is_empty() {
-            record.notes.resource_grants += grant_count;
+            tally.notes.resource_grants += grant_count;
             return Some(regions);
         }
 
-        failing.retain(|attempt| !self.accept_attempt(attempt, record));
+        failing.retain(|attempt| !self.accept_attempt(attempt, tally));
         let is_certain = failing.iter().any(|attempt| self.explain_undecided(attempt).is_none());
         let diagnosis = resource_grants::diagnosis(survivor.regional.region(), is_certain);
         for attempt in &failing {
             let cause = survivor.obstacle.as_ref().filter(|_| is_certain).unwrap_or(&diagnosis);
-            self.add_explanation(
-                attempt,
-                Explanation::without_example(&attempt.comparison.lost, cause.clone()),
-                record,
-            );
+            self.add_explanation(attempt, Explanation::without_example(&attempt.comparison.lost, cause.clone()), tally);
         }
         Some(regions)
     }
@@ -181,24 +177,24 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Returns whether the user accepts the failures of the key or of a principal with its peers, and records that.
-    pub(super) fn accept_failures_of(&self, actor: &Actor, peers: &[Rc<Actor>], record: &mut Record<'_>) -> bool {
+    pub(super) fn accept_failures_of(&self, actor: &Actor, peers: &[Rc<Actor>], tally: &mut KeyTally<'_>) -> bool {
         let selection = self.outage.selection;
         if selection.accepts_key(self.lost.key) {
-            record.accept(Flag::Key, &self.lost.name());
+            tally.accept(Flag::Key, &self.lost.name());
             return true;
         }
 
         let is_accepted = selection.accepts_principal(&actor.name);
         if is_accepted {
-            record.accept(Flag::Principal, &actor.name);
-            peers.iter().for_each(|peer| record.accept(Flag::Principal, &peer.name));
+            tally.accept(Flag::Principal, &actor.name);
+            peers.iter().for_each(|peer| tally.accept(Flag::Principal, &peer.name));
         }
         is_accepted
     }
 
     /// Returns whether the user accepts that an attempt fails, and records that.
-    fn accept_attempt(&self, attempt: &Attempt<'_>, record: &mut Record<'_>) -> bool {
-        if self.accept_failures_of(&attempt.comparison.lost.actor, attempt.peers, record) {
+    fn accept_attempt(&self, attempt: &Attempt<'_>, tally: &mut KeyTally<'_>) -> bool {
+        if self.accept_failures_of(&attempt.comparison.lost.actor, attempt.peers, tally) {
             return true;
         }
         let Some(alias) = attempt.alias.filter(|alias| self.outage.selection.accepts_alias(alias)) else {
@@ -209,7 +205,7 @@ impl<'s> KeyCheck<'s> {
         let has_other_name =
             attempt.usage.probe.alias.is_none() || self.survivors.iter().any(|it| attempt.works_by_any_name(it));
         if has_other_name {
-            record.accept(Flag::Alias, alias);
+            tally.accept(Flag::Alias, alias);
         }
         has_other_name
     }
@@ -243,9 +239,9 @@ impl<'s> KeyCheck<'s> {
     }
 
     /// Records the causes of a failed attempt. Returns whether they hold for the principal's peers too.
-    fn add_explanation(&self, attempt: &Attempt<'_>, explanation: Explanation<'_>, record: &mut Record<'_>) -> bool {
+    fn add_explanation(&self, attempt: &Attempt<'_>, explanation: Explanation<'_>, tally: &mut KeyTally<'_>) -> bool {
         let (Explanation { side, causes, failing_probe }, unknown) = self.without_guesses(attempt, explanation);
-        unknown.into_iter().for_each(|gap| self.add_gap(gap, record));
+        unknown.into_iter().for_each(|gap| self.add_gap(gap, tally));
 
         let actor = &attempt.comparison.lost.actor;
         let is_about_access = causes.iter().any(|(diagnosis, _)| diagnosis.cause.is_about_access());
@@ -263,7 +259,7 @@ impl<'s> KeyCheck<'s> {
         };
 
         for (mut diagnosis, mut value) in causes {
-            self.note_excuses(&diagnosis, attempt, record.notes);
+            self.note_excuses(&diagnosis, attempt, tally.notes);
 
             let mut remark = Remark::default();
             if diagnosis.cause.is_about_access() {
@@ -289,12 +285,12 @@ impl<'s> KeyCheck<'s> {
 
             match self.gaps.excuse(diagnosis.cause, actor).filter(|_| diagnosis.cause.breaks()) {
                 Some(Excuse::Accepted) => {
-                    record.accepted_by.insert(Flag::Gap);
+                    tally.accepted_by.insert(Flag::Gap);
                     continue;
                 }
                 // An unknown replica takes the place of the cause. `add_gaps` reports the other kinds of gaps.
                 Some(Excuse::Doubt(gap)) if gap.kind == GapKind::Key => {
-                    self.add_gap(gap, record);
+                    self.add_gap(gap, tally);
                     if diagnosis.cause == Cause::NoReplica {
                         continue;
                     }
@@ -304,8 +300,8 @@ impl<'s> KeyCheck<'s> {
                 None => {}
             }
 
-            record.certain_causes.extend((diagnosis.cause.breaks() && !remark.is_doubt).then_some(diagnosis.cause));
-            record.finding_indexes.insert(record.findings.add((diagnosis, value), remark, &failure));
+            tally.certain_causes.extend((diagnosis.cause.breaks() && !remark.is_doubt).then_some(diagnosis.cause));
+            tally.finding_indexes.insert(tally.findings.add((diagnosis, value), remark, &failure));
         }
         is_shared
     }

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use keyrum_authz::PrincipalKind;
 
-use super::{KeyCheck, Record};
+use super::{KeyCheck, KeyTally};
 use crate::attempt::PrincipalUses;
 use crate::clients::Route;
 use crate::cohorts::Representative;
@@ -50,13 +50,13 @@ impl KeyCheck<'_> {
     }
 
     /// Records a guardrail that leaves the key without a use. `selected` has the uses of the selected principals.
-    pub(super) fn add_total_denial(&self, selected: &[PrincipalUses<'_>], record: &mut Record<'_>) {
+    pub(super) fn add_total_denial(&self, selected: &[PrincipalUses<'_>], tally: &mut KeyTally<'_>) {
         if self.lost.site.state.organization().is_none() || has_use_by_its_clients(selected) {
             return;
         }
         let (chosen, others): (Vec<_>, Vec<_>) = (self.candidates().into_iter())
             .partition(|principal| self.outage.selection.includes_principal(&principal.actor.name));
-        if has_use_by_its_clients(&self.principals_with_uses(others, record.cache)) {
+        if has_use_by_its_clients(&self.principals_with_uses(others, tally.cache)) {
             return;
         }
 
@@ -65,9 +65,9 @@ impl KeyCheck<'_> {
             let Some(deny) = self.guardrail_against(&side) else {
                 continue;
             };
-            if !self.accept_failures_of(&side.actor, &peers, record) && !self.accept_policies(&[&deny.place], record) {
+            if !self.accept_failures_of(&side.actor, &peers, tally) && !self.accept_policies(&[&deny.place], tally) {
                 let diagnosis = denied_before_outage(&side, deny);
-                record.finding_indexes.insert(record.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
+                tally.finding_indexes.insert(tally.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
             }
         }
     }

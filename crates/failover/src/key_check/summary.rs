@@ -5,7 +5,7 @@
 use keyrum_service::check_state;
 use keyrum_types::Region;
 
-use super::{KeyCheck, Record};
+use super::{KeyCheck, KeyTally};
 use crate::attempt::PrincipalUses;
 use crate::compare::Use;
 use crate::report::Status;
@@ -40,12 +40,12 @@ impl KeyCheck<'_> {
         users: &Names,
         serving_regions: &[Region],
         is_copied: bool,
-        record: &Record<'_>,
+        tally: &KeyTally<'_>,
     ) -> (Status, String) {
         let state = self.lost.site.state;
         let key = self.lost.key;
-        let accepted_by = &record.accepted_by;
-        if record.is_deferred {
+        let accepted_by = &tally.accepted_by;
+        if tally.is_deferred {
             (Status::Deferred, "deferred until after the apply".to_owned())
         } else if check_state(state, key).is_err() {
             (Status::Unused, format!("not in use: it is {}", state.effective_state(key)))

@@ -1,6 +1,6 @@
 //! Applies a plan's [unknown values](crate::unknown_values) to the check of one key.
 
-use super::{KeyCheck, Record};
+use super::{KeyCheck, KeyTally};
 use crate::attempt::Survivor;
 use crate::diagnose::key::{no_replica, wrong_alias};
 use crate::findings::Diagnosis;
@@ -25,7 +25,7 @@ impl<'s> KeyCheck<'s> {
 
     /// Records what breaks every use of a key whose planned policy is unknown, and which therefore has no attempts: the
     /// lack of a usable replica, or of an alias.
-    pub(super) fn add_failures_under_any_policy(&self, record: &mut Record<'_>) {
+    pub(super) fn add_failures_under_any_policy(&self, tally: &mut KeyTally<'_>) {
         let selection = self.outage.selection;
         let is_planned =
             self.unknown_key_policy().is_some_and(|gap| gap.is_known_after_apply() && !selection.accepts_gap(gap));
@@ -58,8 +58,8 @@ impl<'s> KeyCheck<'s> {
         }
 
         for diagnosis in causes {
-            record.certain_causes.insert(diagnosis.cause);
-            record.finding_indexes.insert(record.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
+            tally.certain_causes.insert(diagnosis.cause);
+            tally.finding_indexes.insert(tally.findings.add_key(diagnosis, None, Some(&self.lost.arn)));
         }
     }
 }

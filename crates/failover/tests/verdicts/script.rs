@@ -414,7 +414,7 @@ fn new_role(line: &mut Line<'_>) -> Role {
 
 fn extend_role(state: &mut State, line: &mut Line<'_>, policy_of: fn(&mut Role) -> &mut StoredPolicy) {
     let name = IdentityName::Role(account(), line.word().to_owned());
-    let Some(Identity::Role(mut role)) = state.identity(&name).map(|record| record.identity.clone()) else {
+    let Some(Identity::Role(mut role)) = state.identity(&name).map(|stored| stored.identity.clone()) else {
         panic!("{name} is not in {}", state.region());
     };
 

@@ -162,7 +162,7 @@ pub(crate) struct KeyConsumers {
 
 /// All consumers. `join` builds it.
 #[derive(Default)]
-pub(crate) struct Inventory {
+pub(crate) struct CopyGraph {
     pub(crate) ends: Vec<End>,
     pub(crate) copies: Vec<DataLink>,
     pub(crate) bystanders: Vec<Bystander>,
@@ -181,7 +181,7 @@ pub(crate) struct Inventory {
     pub(super) broad_copies: BTreeMap<(Row, Region), String>,
 }
 
-impl Inventory {
+impl CopyGraph {
     pub(crate) fn consumers_of(&self, key: &KeyAt) -> Option<&KeyConsumers> {
         self.by_key.get(key)
     }

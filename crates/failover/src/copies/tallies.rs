@@ -13,7 +13,7 @@ use std::rc::Rc;
 use keyrum_types::root_arn;
 use keyrum_types::text::shell_quote;
 
-use super::inventory::Holder;
+use super::graph::Holder;
 use super::key_names::{EndKey, KeyAt};
 use super::problem::Problem;
 use super::request::{Request, Verdict};
@@ -66,34 +66,34 @@ struct Draft {
 }
 
 /// The results for the copies of one lost end.
-pub(super) struct Record<'r> {
+pub(super) struct Tallies<'r> {
     scene: &'r Scene<'r>,
     findings: &'r mut Findings,
     pub(super) notes: &'r mut Footnotes,
     /// The ARNs of the end's keys that the report lists.
     keys: &'r [String],
     /// By the index of the copy.
-    tallies: BTreeMap<usize, Tally>,
+    by_copy: BTreeMap<usize, Tally>,
     drafts: BTreeMap<Draft, (BTreeMap<usize, Rc<Actor>>, Operations)>,
 }
 
-impl<'r> Record<'r> {
+impl<'r> Tallies<'r> {
     pub(super) fn new(
         scene: &'r Scene<'r>,
         findings: &'r mut Findings,
         notes: &'r mut Footnotes,
         keys: &'r [String],
     ) -> Self {
-        Self { scene, findings, notes, keys, tallies: BTreeMap::new(), drafts: BTreeMap::new() }
+        Self { scene, findings, notes, keys, by_copy: BTreeMap::new(), drafts: BTreeMap::new() }
     }
 
     pub(super) fn tally(&mut self, holder: Holder) -> &mut Tally {
-        self.tallies.entry(holder.via).or_default()
+        self.by_copy.entry(holder.via).or_default()
     }
 
     /// Records that some principals can use the data at a holder.
     pub(super) fn add_users(&mut self, holder: Holder, users: &[Rc<Actor>]) {
-        let account = self.scene.inventory.ends[holder.end].account;
+        let account = self.scene.graph.ends[holder.end].account;
         let tally = self.tally(holder);
         for user in users {
             if !tally.principals.insert(user.id) {
@@ -130,7 +130,7 @@ impl<'r> Record<'r> {
             return;
         }
 
-        let name = &self.scene.inventory.copies[holder.copy].name;
+        let name = &self.scene.graph.copies[holder.copy].name;
         if problem.is_known_after_apply && self.scene.selection.defers_unknown {
             self.notes.deferred.insert(name.clone());
             self.tally(holder).is_deferred = true;
@@ -159,9 +159,9 @@ impl<'r> Record<'r> {
 
     /// Returns what a copy does, as the end of a sentence.
     fn copying(&self, holder: Holder) -> String {
-        let inventory = self.scene.inventory;
-        let copy = &inventory.copies[holder.copy];
-        let (from, to) = (&inventory.ends[copy.from], &inventory.ends[copy.to]);
+        let graph = self.scene.graph;
+        let copy = &graph.copies[holder.copy];
+        let (from, to) = (&graph.ends[copy.from], &graph.ends[copy.to]);
         format!("copy {} to {}", from.name, to.region.as_ref().map_or(to.name.as_str(), |region| region.as_str()))
     }
 
@@ -203,7 +203,7 @@ impl<'r> Record<'r> {
         let actor = failure.map_or(&root, |failure| &failure.request.actor);
         match gaps.excuse(diagnosis.cause, actor) {
             Some(Excuse::Accepted) if problem.breaks() => {
-                let name = &scene.inventory.copies[holder.copy].name;
+                let name = &scene.graph.copies[holder.copy].name;
                 for gap in gaps.excusing(diagnosis.cause, actor) {
                     self.notes.excuse(gap, format!("the copy {name} fails"));
                 }
@@ -218,14 +218,14 @@ impl<'r> Record<'r> {
 
     /// Returns whether the user accepts a problem, and records that.
     fn accept(&mut self, holder: Holder, problem: &Problem, failure: Option<&Failure<'_>>, breaks: bool) -> bool {
-        let (selection, inventory) = (self.scene.selection, self.scene.inventory);
-        let name = &inventory.copies[holder.copy].name;
+        let (selection, graph) = (self.scene.selection, self.scene.graph);
+        let name = &graph.copies[holder.copy].name;
         let policy_name =
             |place| names_of(self.scene.lost.state, place).into_iter().find(|it| selection.accepts_name(it));
         let users = failure.filter(|failure| failure.activity.is_some()).map_or_default(|failure| failure.principals);
 
         // That name accepts a destination that no file shows, which must not hide a break at the source.
-        let target = &inventory.ends[holder.end];
+        let target = &graph.ends[holder.end];
         if breaks && (target.missing.is_some() || target.region.is_none()) {
             return false;
         }
@@ -273,7 +273,7 @@ impl<'r> Record<'r> {
         }
 
         let scene = self.scene;
-        let name = &scene.inventory.copies[holder.copy].name;
+        let name = &scene.graph.copies[holder.copy].name;
         let keys: BTreeSet<&KeyAt> = keys.filter_map(EndKey::loaded).collect();
         for regional in keys.into_iter().filter_map(|key| scene.keys.get(key)) {
             for gap in scene.gaps.of_key(regional, &[], scene.to, scene.selection).hiding_failures(KeyUse::Known) {
@@ -289,10 +289,10 @@ impl<'r> Record<'r> {
 
     /// Words the findings, and returns the tally of each copy by its index.
     pub(super) fn finish(mut self) -> BTreeMap<usize, Tally> {
-        let inventory = self.scene.inventory;
+        let graph = self.scene.graph;
         for (Draft { via, copy, activity, mut diagnosis, remark }, (principals, operations)) in self.drafts {
-            let copy = &inventory.copies[copy];
-            let from = &inventory.ends[copy.from];
+            let copy = &graph.copies[copy];
+            let from = &graph.ends[copy.from];
             let principals = Vec::from_iter(principals.into_values());
 
             let who = list_principals(&principals, from.account);
@@ -309,8 +309,8 @@ impl<'r> Record<'r> {
                 operations,
             };
             let index = self.findings.add_about(diagnosis, remark, &subject);
-            self.tallies.entry(via).or_default().findings.insert(index);
+            self.by_copy.entry(via).or_default().findings.insert(index);
         }
-        self.tallies
+        self.by_copy
     }
 }
