@@ -18,9 +18,9 @@ use crate::{Cluster, NodeReport};
 impl Cluster {
     /// Returns the cluster's ID, which is part of the name in every node certificate.
     pub fn cluster_id(&self) -> String {
-        let record = std::fs::read(self.data().join("cluster.json")).expect("cluster.json exists");
-        let record: Value = serde_json::from_slice(&record).expect("cluster.json is JSON");
-        record["cluster_id"].as_str().expect("the ID is a string").to_owned()
+        let manifest = std::fs::read(self.data().join("cluster.json")).expect("cluster.json exists");
+        let manifest: Value = serde_json::from_slice(&manifest).expect("cluster.json is JSON");
+        manifest["cluster_id"].as_str().expect("the ID is a string").to_owned()
     }
 
     /// Connects to each node's peer port, and returns the SHA-256 fingerprint of the certificate that it presents, by

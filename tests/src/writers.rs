@@ -17,7 +17,7 @@ use crate::sdk::{SdkFailure, classify_error};
 
 /// The expected state of one key that a writer tried to create.
 #[derive(Debug, Clone)]
-pub struct KeyRecord {
+pub struct WrittenKey {
     /// The key's description, which is unique among all CreateKey requests.
     pub description: String,
     /// The key's ID, or `None` if the outcome of CreateKey is unknown.
@@ -29,11 +29,11 @@ pub struct KeyRecord {
     pub aliases: BTreeMap<String, BTreeSet<bool>>,
 }
 
-/// The record of one writer's requests.
+/// The history of one writer's requests.
 #[derive(Debug, Default)]
 pub struct WriterHistory {
     /// The writer's keys, in order of creation.
-    pub keys: Vec<KeyRecord>,
+    pub keys: Vec<WrittenKey>,
     /// The responses that a correct cluster cannot give.
     pub violations: Vec<String>,
     /// The number of requests whose outcome is unknown.
@@ -127,8 +127,8 @@ impl Writer {
         };
         let usable = id.is_some();
         let enabled = BTreeSet::from([true]);
-        let record = KeyRecord { description, id, enabled, aliases: BTreeMap::new() };
-        self.history.keys.push(record);
+        let written = WrittenKey { description, id, enabled, aliases: BTreeMap::new() };
+        self.history.keys.push(written);
         usable.then(|| self.history.keys.len() - 1)
     }
 
@@ -240,7 +240,7 @@ type ActualKey = (String, bool);
 pub async fn check(client: &Client, histories: &[WriterHistory]) -> Vec<String> {
     let keys = describe(client, all_keys(client).await).await;
     let mut violations = compare(&keys, &all_aliases(client).await, histories);
-    let requested: BTreeSet<&str> = records(histories).map(|key| key.description.as_str()).collect();
+    let requested: BTreeSet<&str> = written_keys(histories).map(|key| key.description.as_str()).collect();
     let mut seen = BTreeSet::new();
     for (id, (description, _)) in &keys {
         if !seen.insert(description) {
@@ -264,12 +264,12 @@ pub fn assert_no_violations(when: &str, violations: &[String]) {
 /// Like [`check`], but compares only the keys whose creation these writers saw acknowledged, and ignores all others.
 pub async fn check_acknowledged(client: &Client, histories: &[WriterHistory]) -> Vec<String> {
     let existing: BTreeSet<String> = all_keys(client).await.into_iter().collect();
-    let ids = records(histories).filter_map(|record| record.id.clone());
+    let ids = written_keys(histories).filter_map(|written| written.id.clone());
     let keys = describe(client, ids.filter(|id| existing.contains(id)).collect()).await;
     compare(&keys, &all_aliases(client).await, histories)
 }
 
-fn records(histories: &[WriterHistory]) -> impl Iterator<Item = &KeyRecord> {
+fn written_keys(histories: &[WriterHistory]) -> impl Iterator<Item = &WrittenKey> {
     histories.iter().flat_map(|history| &history.keys)
 }
 
@@ -280,19 +280,19 @@ fn compare(
     histories: &[WriterHistory],
 ) -> Vec<String> {
     let mut violations: Vec<String> = histories.iter().flat_map(|h| h.violations.clone()).collect();
-    for record in records(histories) {
-        let Some(id) = &record.id else { continue };
+    for written in written_keys(histories) {
+        let Some(id) = &written.id else { continue };
         let Some((description, enabled)) = keys.get(id) else {
-            violations.push(format!("{record:?} is gone"));
+            violations.push(format!("{written:?} is gone"));
             continue;
         };
-        if *description != record.description || !record.enabled.contains(enabled) {
-            violations.push(format!("{record:?} is {description:?}, enabled: {enabled}"));
+        if *description != written.description || !written.enabled.contains(enabled) {
+            violations.push(format!("{written:?} is {description:?}, enabled: {enabled}"));
         }
-        for (name, exists) in &record.aliases {
+        for (name, exists) in &written.aliases {
             let target = aliases.get(name);
             if !exists.contains(&target.is_some()) || target.is_some_and(|target| target != id) {
-                violations.push(format!("{record:?}: {name} points to {target:?}"));
+                violations.push(format!("{written:?}: {name} points to {target:?}"));
             }
         }
     }

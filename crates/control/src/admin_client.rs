@@ -192,7 +192,7 @@ impl AdminClient {
     /// Regions accept each other's messages again after either has lost part of its log.
     ///
     /// Without `resend`, the step renumbers the messages for that Region and returns 0. With `resend`, it resends the
-    /// records of the multi-Region keys that both Regions have, and returns the number of those keys.
+    /// definitions of the multi-Region keys that both Regions have, and returns the number of those keys.
     pub async fn resume_channel(&self, other: &Region, resend: bool) -> Result<usize, AdminError> {
         let request = ResumeChannelRequest { with: other.clone(), resend };
         let ResumeChannelResponse { keys } = self.post("/regions/reunite", request, GROUP_TIMEOUT).await?;
@@ -204,7 +204,7 @@ impl AdminClient {
         let timeout =
             if matches!(request, RecoveryRequest::PauseDeliveries(_)) { LOCAL_TIMEOUT } else { GROUP_TIMEOUT };
         let body: Value = self.post("/recovery", recovery_body(request), timeout).await?;
-        self.decode_record(&body)
+        self.decode_binary(&body)
     }
 
     /// Returns the Region's views of the keys that `query` selects.
@@ -234,7 +234,7 @@ impl AdminClient {
         self.post("/certificates", request, GROUP_TIMEOUT).await
     }
 
-    /// Makes the node commit the records of when each key was last used, which it has so far kept only in memory.
+    /// Makes the node commit the times at which each key was last used, which it has so far kept only in memory.
     pub async fn commit_last_uses(&self) -> Result<(), AdminError> {
         self.request_json::<IgnoredAny>(Method::POST, "/uses", None, READ_TIMEOUT).await.map(drop)
     }
@@ -358,17 +358,17 @@ impl AdminClient {
     /// Returns stored rows of the node's history, starting at the log index `from`.
     pub async fn log_rows(&self, from: LogIndex) -> Result<HistoryPart, AdminError> {
         let body: Value = self.post("/log/rows", from, GROUP_TIMEOUT).await?;
-        self.decode_record(&body)
+        self.decode_binary(&body)
     }
 
     /// Returns the fingerprints of the node's current state, which a replay of its history must reproduce.
     pub async fn log_checkpoint(&self) -> Result<Checkpoint, AdminError> {
         let body: Value = self.get("/log/checkpoint", GROUP_TIMEOUT).await?;
-        self.decode_record(&body)
+        self.decode_binary(&body)
     }
 
-    /// Decodes the binary record that a response carries inside its JSON body.
-    fn decode_record<T: DeserializeOwned>(&self, body: &Value) -> Result<T, AdminError> {
+    /// Decodes the binary value that a response carries inside its JSON body.
+    fn decode_binary<T: DeserializeOwned>(&self, body: &Value) -> Result<T, AdminError> {
         recovery_record(body).map_err(|cause| AdminError::UnexpectedResponse { addr: self.addr.clone(), cause })
     }
 

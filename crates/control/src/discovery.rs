@@ -173,7 +173,7 @@ impl RunningCluster {
 
         let read = || {
             let data_dir = DataDir::read(directory).ok()?;
-            Some((Self::standalone(&data_dir), data_dir.record().is_multi_host()))
+            Some((Self::standalone(&data_dir), data_dir.manifest().is_multi_host()))
         };
         let Some((cluster, is_multi_host)) = Blocking::Threads.in_place(read) else {
             return Err(Blocking::Threads.in_place(|| mention_cluster_above(not_running, directory)));
@@ -373,14 +373,14 @@ fn use_mutual_tls(regions: &mut BTreeMap<Region, RegionAddresses>, operator: &Ar
 
 /// Reads the operator certificate of a cluster on several hosts. A cluster on one host needs none.
 pub fn load_operator(data_dir: &DataDir) -> Result<Option<Arc<OperatorConnector>>, ControlError> {
-    if !data_dir.record().is_multi_host() {
+    if !data_dir.manifest().is_multi_host() {
         return Ok(None);
     }
     // If files are missing, prefer the more specific error that this host has lost its nodes' certificates.
     if certs::is_authority_missing(&data_dir.certs()) || !certs::has_operator(&data_dir.certs()) {
         data_dir.check_certificates().map_err(ControlError::conflict)?;
     }
-    let read = OperatorConnector::read(&data_dir.certs(), &data_dir.record().cluster_id);
+    let read = OperatorConnector::read(&data_dir.certs(), &data_dir.manifest().cluster_id);
     let operator = read.map_err(|cause| ConnectError::NoOperator { cause })?;
     Ok(Some(Arc::new(operator)))
 }

@@ -104,7 +104,7 @@ pub async fn best_node(cluster: &RunningCluster, region: &Region) -> Option<(Nod
     Some((NodeName { region: region.clone(), id: best.node }, best.role))
 }
 
-/// Builds one node's report. `process_info` is the supervisor's record of the node's process, or `None` without a
+/// Builds one node's report. `process_info` is the supervisor's view of the node's process, or `None` without a
 /// supervisor. If the node has several problems, the last one detected is reported.
 async fn report_node(
     world: &World,

@@ -114,7 +114,7 @@ pub struct Supervisor {
     region_gate: OnceLock<Weak<dyn RegionGate>>,
     data_dir: Mutex<DataDir>,
     claim: Claim,
-    has_rewritten_record: AtomicBool,
+    has_rewritten_manifest: AtomicBool,
     slots: Mutex<BTreeMap<NodeName, SharedSlot>>,
     /// False while the cluster starts or is being reset.
     ready: AtomicBool,
@@ -160,7 +160,7 @@ impl Supervisor {
             listeners: OnceLock::new(),
             region_gate: OnceLock::new(),
             claim: Claim::of(&data_dir),
-            has_rewritten_record: AtomicBool::new(false),
+            has_rewritten_manifest: AtomicBool::new(false),
             data_dir: Mutex::new(data_dir),
             slots: Mutex::default(),
             ready: AtomicBool::new(false),

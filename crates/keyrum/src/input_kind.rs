@@ -92,9 +92,9 @@ pub(crate) fn is_cluster_data(file: &Path) -> bool {
     ];
     let file = file.canonicalize().unwrap_or_default();
     file.ancestors().zip(file.ancestors().skip(1)).any(|(entry, root)| {
-        DataDir::has_record(root)
+        DataDir::has_manifest(root)
             && DataDir::read(root).is_ok_and(|data| {
-                let regions = data.record().regions.iter().map(|region| region.name.as_str());
+                let regions = data.manifest().regions.iter().map(|region| region.name.as_str());
                 regions.chain(NAMES).any(|name| entry.ends_with(name))
             })
     })

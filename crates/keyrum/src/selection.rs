@@ -226,7 +226,7 @@ fn reported_directory(report: &ClusterReport) -> Option<&Path> {
 }
 
 fn is_default_directory_a_copy_of(report: &ClusterReport) -> bool {
-    let cluster_id = |directory: &Path| Some(DataDir::read(directory).ok()?.record().cluster_id.clone());
+    let cluster_id = |directory: &Path| Some(DataDir::read(directory).ok()?.manifest().cluster_id.clone());
     let own = cluster_id(Path::new(cli::DEFAULT_DATA_DIR));
     own.is_some() && own == reported_directory(report).and_then(cluster_id)
 }

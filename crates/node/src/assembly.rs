@@ -44,7 +44,7 @@ pub use blueprint::Blueprint;
 pub use error::NodeError;
 pub use metrics::NodeInstruments;
 pub use standby::StandbyNode;
-pub use startup_checks::StartRecord;
+pub use startup_checks::StartCounter;
 pub use startup_files::StartupFiles;
 pub use storage::Storage;
 
@@ -87,7 +87,7 @@ pub fn api_tls(topology: &Topology) -> Result<Option<Tls>, TlsError> {
 /// Checks that a majority of each Region's nodes still have their data, so that the cluster can start. With
 /// `require_all`, every node must have its data.
 pub fn check_data(data_dir: &DataDir, require_all: bool) -> Result<(), NodeError> {
-    for region in &data_dir.record().regions {
+    for region in &data_dir.manifest().regions {
         let missing = data_dir.nodes_with_lost_data(&region.name);
         let node_count = region.nodes.len();
         if missing.is_empty() {
@@ -216,10 +216,10 @@ impl RunningNode {
             None => Group::start(config, peers_world, store.clone(), links).await?,
         };
         // Record this start outside the store too, so that a later start detects a store restored from a backup.
-        let start_record = blueprint.start_record.clone();
+        let start_counter = blueprint.start_counter.clone();
         let record_start = move || {
             let number = last_start(&store)?;
-            start_record.record_start(number).map(|()| number)
+            start_counter.record_start(number).map(|()| number)
         };
         let number = or_shut_down(&group, blueprint.world.blocking.run(record_start).await).await?;
         group.delay_eventual_reads(blueprint.propagation_delay);

@@ -51,10 +51,10 @@ mod gitignore;
 mod identity;
 mod key_checks;
 mod lookup;
+mod manifest;
 mod multi_host;
-mod outdated_record;
+mod outdated_manifest;
 mod port_assignment;
-mod record;
 mod regions;
 mod stored_topology;
 mod test_snapshot;
@@ -69,10 +69,10 @@ pub use error::DataError;
 pub use file_list::FileList;
 pub use gitignore::{hide_from_git, hide_xks_proxy_from_git, is_empty_directory};
 pub use identity::{Claim, FileId, Presence};
+pub use manifest::{ClusterManifest, ManifestNode, ManifestRegion, UnlistedRegions};
 pub use multi_host::bundle::{Bundle, BundleError, TOPOLOGY};
 pub use multi_host::gossip::{MembershipGossip, NodePlacement};
 pub use multi_host::key_copies::{HostKeyFiles, KeyCopy};
-pub use record::{ClusterManifest, ManifestNode, ManifestRegion, UnlistedRegions};
 pub use stored_topology::{store_changed_protections, store_topology};
 pub use test_snapshot::{DataSnapshot, KeyFileContents};
 
@@ -82,9 +82,9 @@ pub const STACK_FILES: &str = "stack-files.json";
 /// The file that keeps the text of [`TOPOLOGY`] when a start replaces it.
 pub const PREVIOUS_TOPOLOGY: &str = "topology.previous.toml";
 
-use record::{
-    RECORD_FILE, SPARE_RECORD_FILE, check_topology_and_find_new_regions, new_record, read_record,
-    restore_record_from_spare, write_record,
+use manifest::{
+    MANIFEST_FILE, SPARE_MANIFEST_FILE, check_topology_and_find_new_regions, new_manifest, read_manifest,
+    restore_manifest_from_spare, write_manifest,
 };
 
 /// How long a killed process may still hold the directory's lock, because the kernel first frees its memory. A live
@@ -94,14 +94,14 @@ const KILLED_PROCESS_WAIT: Duration = Duration::from_secs(2);
 /// The name of the Region key file, which is in the same directory as `domain.key`.
 const REGION_KEY: &str = "region.key";
 
-/// A data directory together with its cluster record, the contents of `cluster.json`.
+/// A data directory together with its manifest, the contents of `cluster.json`.
 ///
 /// [`claim`](Self::claim) locks the directory for this process, and creates the cluster if necessary.
-/// [`read`](Self::read) loads the record without taking the lock.
+/// [`read`](Self::read) loads the manifest without taking the lock.
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
-    record: ClusterManifest,
+    manifest: ClusterManifest,
     /// Whether the cluster is being created or reset, so that `initialize` may generate domain keys.
     is_new: bool,
     /// What existed at `root` before the directory was claimed.
@@ -124,41 +124,41 @@ impl DataDir {
     ) -> Result<Self, DataError> {
         let root = absolute(root)?;
         // Check this before writing anything: a new cluster would lock the existing nodes out of their data.
-        read_record_checked(&root)?;
+        read_manifest_checked(&root)?;
         let initial_contents = InitialContents::of(&root);
         files::create_private_dir(&root).map_err(io_at(&root))?;
         let lock = lock(&root)?;
-        restore_record_from_spare(&root)?;
+        restore_manifest_from_spare(&root)?;
         hide_from_git(&root);
 
-        // Extend the existing cluster's record by the topology's new Regions, or create the record of a new cluster.
+        // Extend the existing cluster's manifest by the topology's new Regions, or create a new cluster's.
         let mut added_regions = Vec::new();
-        let mut existing = read_record(&root)?;
-        if let Some(record) = &mut existing {
-            outdated_record::reconcile_with_data(&root, record)?;
-            Self::check_host_mode(&root, record, topology)?;
+        let mut existing = read_manifest(&root)?;
+        if let Some(manifest) = &mut existing {
+            outdated_manifest::reconcile_with_data(&root, manifest)?;
+            Self::check_host_mode(&root, manifest, topology)?;
         }
-        let (record, is_new) = match existing {
-            Some(mut record) => {
-                match regions::add_new_regions(&root, &mut record, topology, unlisted) {
+        let (manifest, is_new) = match existing {
+            Some(mut manifest) => {
+                match regions::add_new_regions(&root, &mut manifest, topology, unlisted) {
                     Ok(new) => {
                         added_regions = new;
-                        (record, false)
+                        (manifest, false)
                     }
                     // The previous start failed before any node ran, so a different topology may replace its cluster.
-                    Err(_) if !record.has_started() && find_node_data(&root).is_none() => {
-                        let mut new = new_record(topology, entropy);
+                    Err(_) if !manifest.has_started() && find_node_data(&root).is_none() => {
+                        let mut new = new_manifest(topology, entropy);
                         // Keep the cluster ID, because certificates have already been issued for it.
-                        new.cluster_id = record.cluster_id;
+                        new.cluster_id = manifest.cluster_id;
                         (new, true)
                     }
                     Err(other) => return Err(other),
                 }
             }
-            None => (new_record(topology, entropy), true),
+            None => (new_manifest(topology, entropy), true),
         };
         let mut data_dir =
-            Self { root, record, is_new, initial_contents, ports: PortAllocator::default(), _lock: Some(lock) };
+            Self { root, manifest, is_new, initial_contents, ports: PortAllocator::default(), _lock: Some(lock) };
 
         // Create the files that the nodes need, and clean up if that fails.
         let prepared = data_dir
@@ -177,21 +177,21 @@ impl DataDir {
     fn prepare_for_start(&mut self, topology: &Topology, entropy: &dyn Entropy) -> Result<(), DataError> {
         self.assign_ports(topology, entropy)?;
         // A first start that ended before it wrote `cluster.json` has left certificates for a cluster ID that is lost.
-        if self.is_new || !self.record.has_started() {
-            certs::remove_if_of_other_cluster(&self.certs(), &self.record.cluster_id)?;
+        if self.is_new || !self.manifest.has_started() {
+            certs::remove_if_of_other_cluster(&self.certs(), &self.manifest.cluster_id)?;
         }
-        if self.record.resetting { self.finish_reset(entropy) } else { self.initialize(entropy) }
+        if self.manifest.resetting { self.finish_reset(entropy) } else { self.initialize(entropy) }
     }
 
-    /// Returns whether a cluster has been created in a directory, even if its record is damaged.
-    pub fn has_record(root: &Path) -> bool {
-        [RECORD_FILE, SPARE_RECORD_FILE].iter().any(|name| root.join(name).exists())
+    /// Returns whether a cluster has been created in a directory, even if its manifest is damaged.
+    pub fn has_manifest(root: &Path) -> bool {
+        [MANIFEST_FILE, SPARE_MANIFEST_FILE].iter().any(|name| root.join(name).exists())
     }
 
     /// Returns the user and group of the cluster that runs in a directory, or else of the one that last did. The
     /// directory itself may be a volume that belongs to somebody else.
     pub fn owner(root: &Path) -> Option<(u32, u32)> {
-        let mut files = ["run.json", RECORD_FILE, SPARE_RECORD_FILE].into_iter();
+        let mut files = ["run.json", MANIFEST_FILE, SPARE_MANIFEST_FILE].into_iter();
         let metadata = files.find_map(|name| root.join(name).symlink_metadata().ok())?;
         Some((metadata.uid(), metadata.gid()))
     }
@@ -202,9 +202,9 @@ impl DataDir {
         if self.initial_contents == InitialContents::NotEmpty || find_node_data(&self.root).is_some() {
             return;
         }
-        let regions = self.record.regions.iter().map(|r| r.name.as_str());
+        let regions = self.manifest.regions.iter().map(|r| r.name.as_str());
         // Delete `cluster.json` first: without it, the remaining files are ignored.
-        let names = ["cluster.json", SPARE_RECORD_FILE, "topology.toml", "certs", "key-stores"].into_iter();
+        let names = ["cluster.json", SPARE_MANIFEST_FILE, "topology.toml", "certs", "key-stores"].into_iter();
         for name in names.chain(regions).chain([COMMAND_LOCK, "lock"]) {
             let _ = files::remove_all(&self.root.join(name));
         }
@@ -221,18 +221,18 @@ impl DataDir {
         let own_nodes = if self.is_new { self.nodes() } else { self.own_nodes() };
         self.ensure_certs_of(&own_nodes)?;
 
-        let names = self.record.regions.iter().map(|region| region.name.clone());
+        let names = self.manifest.regions.iter().map(|region| region.name.clone());
         for (position, name) in names.collect::<Vec<_>>().iter().enumerate() {
             let path = self.domain_key_file(name);
             // Only a new Region gets a new domain key. A lost key cannot be replaced, not even during a restore, and
             // the nodes report that it is missing.
-            if self.is_new && !self.record.regions[position].bootstrapped && !path.exists() {
+            if self.is_new && !self.manifest.regions[position].bootstrapped && !path.exists() {
                 self.create_domain_keys(std::slice::from_ref(name), entropy)?;
             }
 
-            // A lost Region key is not replaced either. A Region gets a key here only if the record has no public key
+            // A lost Region key is not replaced either. A Region gets a key here only if the manifest has no public key
             // for it (no *pinned* key): the Region is new, or its cluster predates Region keys.
-            let pinned = &mut self.record.regions[position].public_key;
+            let pinned = &mut self.manifest.regions[position].public_key;
             if pinned.is_none() {
                 let path = self.root.join(name.as_str()).join(REGION_KEY);
                 let key = if path.exists() {
@@ -248,7 +248,7 @@ impl DataDir {
             self.prepare_node(node, entropy)?;
         }
 
-        self.record.resetting = false;
+        self.manifest.resetting = false;
         self.save()?;
         // Create the file now, because a command may find the disk full.
         let _ = open_command_lock(&self.root);
@@ -256,11 +256,11 @@ impl DataDir {
         Ok(())
     }
 
-    /// Creates the missing files of recorded nodes, and saves the record, so that a failed addition can be resumed.
+    /// Creates the missing files of recorded nodes, and saves the manifest, so that a failed addition can be resumed.
     pub fn prepare_nodes(&self, nodes: &[NodeName], entropy: &dyn Entropy) -> Result<(), DataError> {
         self.ensure_certs()?;
         nodes.iter().try_for_each(|node| self.prepare_node(node, entropy))?;
-        self.ensure_record_saved().map(drop)
+        self.ensure_manifest_saved().map(drop)
     }
 
     /// Creates any missing certificates for this host's nodes.
@@ -272,7 +272,7 @@ impl DataDir {
     /// be running or stopped.
     pub fn read_for_node(root: &Path, node: &NodeName) -> Result<Self, DataError> {
         let data_dir = Self::read(root)?;
-        if data_dir.record.resetting {
+        if data_dir.manifest.resetting {
             return Err(DataError::Resetting { dir: data_dir.root });
         }
         data_dir.check_not_removed(&node.region)?;
@@ -292,22 +292,22 @@ impl DataDir {
     }
 
     fn no_such_node(&self, node: &NodeName) -> DataError {
-        DataError::NoSuchNode { existing: self.record.describe_current(), dir: self.root.clone(), node: node.clone() }
+        DataError::NoSuchNode { existing: self.manifest.describe_current(), dir: self.root.clone(), node: node.clone() }
     }
 
     /// Reads a directory without locking or changing it.
     pub fn read(root: &Path) -> Result<Self, DataError> {
         let root = absolute(root)?;
-        match read_record_checked(&root)? {
-            Some(record) => Ok(Self::in_memory(root, record)),
+        match read_manifest_checked(&root)? {
+            Some(manifest) => Ok(Self::in_memory(root, manifest)),
             None => Err(DataError::Empty { dir: root }),
         }
     }
 
-    fn in_memory(root: PathBuf, record: ClusterManifest) -> Self {
+    fn in_memory(root: PathBuf, manifest: ClusterManifest) -> Self {
         Self {
             root,
-            record,
+            manifest,
             is_new: false,
             initial_contents: InitialContents::NotEmpty,
             ports: PortAllocator::default(),
@@ -321,7 +321,7 @@ impl DataDir {
         files::create_private_dir(&node_dir).map_err(io_at(&node_dir))?;
         // On several hosts, a Region cannot bootstrap without one of its nodes.
         let is_founder =
-            !self.record.is_multi_host() && self.region(&node.region).is_some_and(|region| !region.bootstrapped);
+            !self.manifest.is_multi_host() && self.region(&node.region).is_some_and(|region| !region.bootstrapped);
         if is_founder && !self.has_store(node) && !self.has_lost_data(node) {
             // The file needs no sync, because losing it cannot admit a node.
             let marker = self.founder_marker_file(node);
@@ -342,14 +342,14 @@ impl DataDir {
         // `nodes` lists the nodes in the same order in which the loop below visits them.
         let has_store: Vec<bool> = self.nodes().iter().map(|node| self.has_store(node)).collect();
         let mut has_store = has_store.into_iter();
-        for region in &mut self.record.regions {
+        for region in &mut self.manifest.regions {
             region.bootstrapped = true;
             for node in &mut region.nodes {
                 node.started |= has_store.next().unwrap_or(false);
             }
         }
         // A failure leaves the change in memory, because nodes may already have read it from the file.
-        self.ensure_record_saved().map(drop)
+        self.ensure_manifest_saved().map(drop)
     }
 
     /// Deletes all keys and history, as if the cluster had never been started. The cluster keeps its IDs, ports and
@@ -365,8 +365,8 @@ impl DataDir {
     /// data.
     fn begin_reset(&mut self) -> Result<(), DataError> {
         self.commit(|data_dir| {
-            data_dir.record.resetting = true;
-            for region in &mut data_dir.record.regions {
+            data_dir.manifest.resetting = true;
+            for region in &mut data_dir.manifest.regions {
                 region.bootstrapped = false;
                 for node in &mut region.nodes {
                     node.started = false;
@@ -402,12 +402,12 @@ impl DataDir {
     /// Deletes each Region key file that is encrypted under a deleted domain key, so that `initialize` generates a new
     /// one. Only a reset that an earlier release began leaves such a file.
     fn remove_orphaned_region_keys(&mut self) -> Result<(), DataError> {
-        for position in 0..self.record.regions.len() {
-            let region = &self.record.regions[position].name;
+        for position in 0..self.manifest.regions.len() {
+            let region = &self.manifest.regions[position].name;
             let path = self.region_key_file(region);
             if self.has_locked_keys(region) == Some(true) && !self.domain_key_file(region).exists() {
                 // Unpin the public key first, because a pinned key is never regenerated.
-                self.record.regions[position].public_key = None;
+                self.manifest.regions[position].public_key = None;
                 self.save()?;
                 files::remove_all(&path).map_err(io_at(&path))?;
             }
@@ -425,7 +425,7 @@ impl DataDir {
                 self.store(&node),
             ]
         };
-        let regions = self.record.regions.iter().map(|region| &region.name);
+        let regions = self.manifest.regions.iter().map(|region| &region.name);
         let unlocked = regions.filter(|region| self.has_locked_keys(region) != Some(true));
         let nodes = self.nodes().into_iter().flat_map(of_node);
         nodes.chain(unlocked.map(|region| self.domain_key_file(region))).collect()
@@ -447,18 +447,18 @@ impl DataDir {
     /// Adds a node to `cluster.json`, and assigns it free ports.
     pub fn add_node(&mut self, node: &NodeName, entropy: &dyn Entropy) -> Result<ManifestNode, DataError> {
         self.check_unused(node)?;
-        let mut record = ManifestNode::without_ports(node.id);
-        record.address = self.record.next_address(&node.region);
+        let mut entry = ManifestNode::without_ports(node.id);
+        entry.address = self.manifest.next_address(&node.region);
         // Only the IP address matters here, so the port is a placeholder.
-        let ip = record.listen_address(0).ip();
-        for port in record.ports_mut() {
+        let ip = entry.listen_address(0).ip();
+        for port in entry.ports_mut() {
             *port = self.ports.allocate(ip, entropy)?;
         }
         self.commit(|data_dir| {
-            data_dir.region_mut(&node.region)?.nodes.push(record.clone());
+            data_dir.region_mut(&node.region)?.nodes.push(entry.clone());
             Ok(())
         })?;
-        Ok(record)
+        Ok(entry)
     }
 
     /// Removes a node from `cluster.json`, and records its ID so that it is never reused.
@@ -467,7 +467,7 @@ impl DataDir {
         files::touch(&left_file).map_err(io_at(&left_file))?;
         self.commit(|data_dir| {
             let region = data_dir.region_mut(&node.region)?;
-            region.nodes.retain(|record| record.id != node.id);
+            region.nodes.retain(|entry| entry.id != node.id);
             if !region.removed.contains(&node.id) {
                 region.removed.push(node.id);
             }
@@ -479,11 +479,11 @@ impl DataDir {
     pub fn undo_add_node(&mut self, node: &NodeName) -> Result<(), DataError> {
         self.remove_data(node)?;
         let region = self.region_mut(&node.region)?;
-        region.nodes.retain(|record| record.id != node.id);
+        region.nodes.retain(|entry| entry.id != node.id);
         self.save()
     }
 
-    /// Deletes a node's directory and the record of its last start.
+    /// Deletes a node's directory and the file with the number of its last start.
     pub fn remove_data(&self, node: &NodeName) -> Result<(), DataError> {
         for path in [self.last_start_file(node), self.node_dir(node)] {
             files::remove_all(&path).map_err(io_at(&path))?;
@@ -492,20 +492,20 @@ impl DataDir {
     }
 
     fn region_mut(&mut self, name: &Region) -> Result<&mut ManifestRegion, DataError> {
-        let region = self.record.regions.iter_mut().find(|region| region.name == *name);
+        let region = self.manifest.regions.iter_mut().find(|region| region.name == *name);
         region.ok_or_else(|| DataError::NoSuchRegion { region: name.clone() })
     }
 
-    /// Changes the record and saves it. If that fails, the record in memory stays as it was, so that the operation can
+    /// Changes the manifest and saves it. If that fails, the copy in memory stays as it was, so that the operation can
     /// be repeated.
     fn commit(&mut self, change: impl FnOnce(&mut Self) -> Result<(), DataError>) -> Result<(), DataError> {
-        let before = self.record.clone();
+        let before = self.manifest.clone();
         let saved = change(self).and_then(|()| self.save());
-        saved.inspect_err(|_| self.record = before)
+        saved.inspect_err(|_| self.manifest = before)
     }
 
     fn save(&self) -> Result<(), DataError> {
-        write_record(&self.root, &self.record)
+        write_manifest(&self.root, &self.manifest)
     }
 }
 
@@ -527,13 +527,13 @@ impl InitialContents {
     }
 }
 
-/// Reads the cluster record, or its spare copy if necessary. Returns `None` if there is no cluster, and
-/// fails if nodes have data but the record is missing.
-fn read_record_checked(root: &Path) -> Result<Option<ClusterManifest>, DataError> {
-    let record = read_record(root)?;
-    match find_node_data(root).filter(|_| record.is_none()) {
-        Some(data) => Err(DataError::RecordMissing { dir: root.to_owned(), data }),
-        None => Ok(record),
+/// Reads the manifest, or its spare copy if necessary. Returns `None` if there is no cluster, and
+/// fails if nodes have data but the manifest is missing.
+fn read_manifest_checked(root: &Path) -> Result<Option<ClusterManifest>, DataError> {
+    let manifest = read_manifest(root)?;
+    match find_node_data(root).filter(|_| manifest.is_none()) {
+        Some(data) => Err(DataError::ManifestMissing { dir: root.to_owned(), data }),
+        None => Ok(manifest),
     }
 }
 
@@ -571,8 +571,9 @@ const COMMAND_LOCK: &str = "command-lock.tmp";
 
 /// Opens the file on whose lock commands take turns, and creates it if `root` is a cluster's data directory.
 pub fn open_command_lock(root: &Path) -> std::io::Result<File> {
-    let create =
-        || OpenOptions::new().create(DataDir::has_record(root)).append(true).mode(0o600).open(root.join(COMMAND_LOCK));
+    let create = || {
+        OpenOptions::new().create(DataDir::has_manifest(root)).append(true).mode(0o600).open(root.join(COMMAND_LOCK))
+    };
     find_command_lock(root).or_else(|_| create())
 }
 

@@ -123,7 +123,7 @@ pub async fn copy(directory: &Path, to: &Path, format: BackupFormat, may_be_part
     // If no node responds, the cluster is stopped, so read its files instead.
     let image = match image {
         Some(image) => image,
-        None if may_copy_files && !data_dir.record().is_multi_host() => {
+        None if may_copy_files && !data_dir.manifest().is_multi_host() => {
             return copy_stopped(directory, &to, &mut signals).await;
         }
         None => read_stopped(directory, may_be_partial, &mut signals).await?,
@@ -163,7 +163,7 @@ fn describe_backup(image: &ClusterImage, to: &Path, is_directory: bool, is_encry
     };
 
     let partial_flag = if gaps.is_empty() { "" } else { " --partial" };
-    let can_start_directly = is_directory && !image.record.is_multi_host();
+    let can_start_directly = is_directory && !image.manifest.is_multi_host();
     text += &match (can_start_directly, is_encrypted) {
         (true, _) => format!(
             " To start the copy as an independent cluster, run {}",
@@ -177,7 +177,7 @@ fn describe_backup(image: &ClusterImage, to: &Path, is_directory: bool, is_encry
         }
     };
 
-    if image.record.is_multi_host() && !image.has_authority() {
+    if image.manifest.is_multi_host() && !image.has_authority() {
         text += "\nThe copy lacks the certificate authority (CA), because no node that responds is on the host where the cluster \
                  was created. It can be restored as a new cluster, but not with --authority-only";
     }
@@ -391,7 +391,7 @@ fn restore_authority(image: &ClusterImage, backup: &Path, directory: &Path) -> R
 
 /// Returns the instructions for starting a restored cluster.
 fn start_instructions(data_dir: &DataDir) -> String {
-    if data_dir.record().is_multi_host() {
+    if data_dir.manifest().is_multi_host() {
         return next_steps::multi_host_instructions(data_dir);
     }
     let root = data_dir.root();

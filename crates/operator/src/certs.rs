@@ -152,7 +152,7 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
         return Err(CertsError::NoSuchNode { node, available }.into());
     }
 
-    if cluster_certs.data_dir.record().is_multi_host() {
+    if cluster_certs.data_dir.manifest().is_multi_host() {
         cluster_certs.check_authority()?;
     }
     // A single-host cluster recovers from a lost CA by creating a new one.
@@ -164,7 +164,7 @@ pub async fn rotate(options: &RotationOptions) -> Result<(), Failure> {
         }
     }
 
-    let rotation = CertRotation::begin(&cluster_certs.data_dir.certs(), &cluster_certs.data_dir.record().cluster_id)?;
+    let rotation = CertRotation::begin(&cluster_certs.data_dir.certs(), &cluster_certs.data_dir.manifest().cluster_id)?;
     // A node may have been added before the rotation took its lock.
     cluster_certs = ClusterCerts::open(&options.directory)?;
     if options.authority {
@@ -388,7 +388,7 @@ impl ClusterCerts {
         // A node can confirm nothing until it has a valid certificate.
         self.replace_expired(rotation, expired, days).await?;
         if !unresponsive.is_empty() {
-            return Err(if self.data_dir.record().is_multi_host() {
+            return Err(if self.data_dir.manifest().is_multi_host() {
                 CertsError::UnreachableNodes { unresponsive }.into()
             } else {
                 CertsError::UnresponsiveNodes { unresponsive }.into()

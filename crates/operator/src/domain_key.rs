@@ -474,7 +474,7 @@ async fn rotate(
     resume_turn(turn, directory).await?;
 
     let region = client.region;
-    let removed = DataDir::read(directory)?.region(region).map_or_default(|record| record.removed.clone());
+    let removed = DataDir::read(directory)?.region(region).map_or_default(|entry| entry.removed.clone());
     let started_version = progress.as_ref().and_then(|recorded| recorded.version(region, &removed));
     if let Some(version) = started_version {
         let status = client.status().await?;

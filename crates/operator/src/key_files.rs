@@ -42,7 +42,7 @@ const SHARES_HINT: &str = ", or create shares with --shares K/N --shares-dir DIR
 /// Warns about each Region whose domain key file lacks the version that its keys are encrypted under. Call this before
 /// a cluster starts.
 pub fn warn_about_missing_versions(data_dir: &DataDir) {
-    for region in &data_dir.record().regions {
+    for region in &data_dir.manifest().regions {
         let (region, file) = (&region.name, data_dir.domain_key_file(&region.name));
         // Other problems with the file are reported by the node that opens it.
         if let Ok(Some(version)) = keyrum_crypto::missing_active_version(&file) {
@@ -59,11 +59,11 @@ pub fn warn_about_missing_versions(data_dir: &DataDir) {
 /// Returns the Regions that a command applies to: the named Region, or else all Regions whose key files belong on this
 /// host.
 fn select_regions(data_dir: &DataDir, requested: Option<&Region>) -> Result<Vec<Region>, Failure> {
-    let all = data_dir.record().regions.iter();
+    let all = data_dir.manifest().regions.iter();
     let all: Vec<_> = all.map(|region| region.name.clone()).collect();
     match requested {
         // A host of a multi-host cluster may have the key files of only some Regions.
-        None if data_dir.record().is_multi_host() => {
+        None if data_dir.manifest().is_multi_host() => {
             Ok(all.into_iter().filter(|region| data_dir.domain_key_file(region).exists()).collect())
         }
         None => Ok(all),

@@ -229,7 +229,7 @@ fn is_fenced(views: &BTreeMap<Region, RegionView>, region: &Region) -> bool {
 
 /// Checks that every Region that the participants exchange messages with either participates or is removed already.
 fn check_peers_known(cluster: &RunningCluster, views: &BTreeMap<Region, RegionView>) -> Result<(), Failure> {
-    let recorded_as_removed = DataDir::read(cluster.directory())?.record().removed_regions.clone();
+    let recorded_as_removed = DataDir::read(cluster.directory())?.manifest().removed_regions.clone();
     for view in views.values() {
         let is_known = |peer: &&Region| {
             cluster.regions.contains_key(peer) || recorded_as_removed.contains(peer) || view.removed.contains(peer)
@@ -247,7 +247,7 @@ fn check_peers_known(cluster: &RunningCluster, views: &BTreeMap<Region, RegionVi
 /// prove that for a multi-host cluster.
 fn is_stopped(data_dir: &DataDir, error: &ControlError) -> bool {
     let is_absent = matches!(error, ControlError::NotRunning(_));
-    is_absent && !data_dir.record().is_multi_host() && !is_locked(data_dir.root())
+    is_absent && !data_dir.manifest().is_multi_host() && !is_locked(data_dir.root())
 }
 
 /// Fails if a key still needs repair.
@@ -267,19 +267,19 @@ pub(crate) fn check_finished(outcome: &ReconcileOutcome) -> Result<(), Failure> 
 impl Removal {
     /// Validates the Region names, and returns the cluster's first Region after the removal.
     fn check_names(&self, data_dir: &DataDir) -> Result<Region, Failure> {
-        let record = data_dir.record();
-        let is_known = |region: &Region| data_dir.region(region).is_some() || record.removed_regions.contains(region);
+        let manifest = data_dir.manifest();
+        let is_known = |region: &Region| data_dir.region(region).is_some() || manifest.removed_regions.contains(region);
         if let Some(region) = self.regions.iter().find(|region| !is_known(region)) {
             return Err(nothing_changed_error(format_args!(
                 "there is no Region {region}; the cluster has {}",
-                record.describe_current()
+                manifest.describe_current()
             )));
         }
         let remains = |region: &Region| data_dir.region(region).is_some() && !self.regions.contains(region);
         if let Some(region) = self.promote.as_ref().filter(|region| !remains(region)) {
             return Err(nothing_changed_error(format_args!("--promote {region} is not one of the remaining Regions")));
         }
-        let first_region = record.regions.iter().map(|region| &region.name).find(|region| remains(region));
+        let first_region = manifest.regions.iter().map(|region| &region.name).find(|region| remains(region));
         first_region.cloned().ok_or_else(|| nothing_changed_error("a cluster needs at least one Region"))
     }
 

@@ -62,7 +62,7 @@ pub async fn obtain_keys(
 ) -> Result<Unlock, Failure> {
     let mut source = UnlockSource::new(world, unlock_file, signals);
     let mut keys = Unlock::default();
-    for region in &data_dir.record().regions {
+    for region in &data_dir.manifest().regions {
         let path = data_dir.domain_key_file(&region.name);
         // Problems with the file are reported by the node that opens it.
         let protection = DomainKeyFile::protection(&path).unwrap_or(KeyFileProtection::Unprotected);

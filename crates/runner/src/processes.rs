@@ -76,11 +76,11 @@ pub fn update_cluster_map(cluster_map: &ClusterMap, data_path: &Path) {
         return;
     };
     let mut nodes = BTreeMap::new();
-    for record in &data_dir.record().regions {
-        let Some(region) = cluster_map.region_index(record.name.as_str()) else {
+    for entry in &data_dir.manifest().regions {
+        let Some(region) = cluster_map.region_index(entry.name.as_str()) else {
             continue;
         };
-        for node in &record.nodes {
+        for node in &entry.nodes {
             nodes.insert(cluster_map.location(region, node.id), node.api_address());
         }
     }

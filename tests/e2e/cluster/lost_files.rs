@@ -1,4 +1,4 @@
-//! Tests recovery when files in the data directory are lost or replaced with an older copy: the cluster record
+//! Tests recovery when files in the data directory are lost or replaced with an older copy: the manifest
 //! (`cluster.json`), `run.json` and the certificates. Key files are covered in `lost_keys`.
 
 use std::fs;
@@ -8,22 +8,22 @@ use keyrum_tests::{Cluster, ClusterSpec, Dev, combined_output, wait};
 use rustix::process::Signal;
 use serde_json::json;
 
-/// Catches a cluster that silently fails to elect a leader because its cluster record is older than its nodes' data,
+/// Catches a cluster that silently fails to elect a leader because its manifest is older than its nodes' data,
 /// and recovery advice that does not work.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outdated_cluster_record_is_repaired() {
+async fn an_outdated_manifest_is_repaired() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     kms.create_key().send().await.unwrap();
-    // Save the record, replace nodes 1 and 2 with nodes 4 and 5, and put the old record back.
-    let record = cluster.data().join("cluster.json");
-    let older = fs::read(&record).unwrap();
+    // Save the manifest, replace nodes 1 and 2 with nodes 4 and 5, and put the old manifest back.
+    let manifest = cluster.data().join("cluster.json");
+    let older = fs::read(&manifest).unwrap();
     for (joins, leaves) in [(4, 1), (5, 2)] {
         cluster.command(&["add", &format!("us-east-1/{joins}")]).await;
         cluster.command(&["remove", &format!("us-east-1/{leaves}")]).await;
     }
     cluster.stop().await;
-    fs::write(&record, older).unwrap();
+    fs::write(&manifest, older).unwrap();
     // A removed node leaves a `.left` marker. Delete node 1's, to imitate an older binary that wrote no markers.
     let left = cluster.data().join("us-east-1").join("node-1.left");
     fs::remove_file(left).unwrap();
@@ -51,13 +51,13 @@ async fn an_outdated_cluster_record_is_repaired() {
     assert_eq!(reports[0].field("voters"), &json!([3, 4, 5]));
 
     // A running cluster rewrites these files from memory.
-    let newest = fs::read(&record).unwrap();
+    let newest = fs::read(&manifest).unwrap();
     for lost in ["cluster.json", "run.json"] {
         let file = cluster.data().join(lost);
         fs::remove_file(&file).unwrap();
         wait::until_true("rewritten file", wait::SHORT, async || file.exists()).await;
     }
-    assert_eq!(fs::read(&record).unwrap(), newest);
+    assert_eq!(fs::read(&manifest).unwrap(), newest);
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     kms.create_key().send().await.unwrap();
 }
@@ -67,10 +67,10 @@ async fn an_outdated_cluster_record_is_repaired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rerunning_an_interrupted_add_finishes_it() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
-    let record = || fs::read_to_string(cluster.data().join("cluster.json")).unwrap();
+    let manifest = || fs::read_to_string(cluster.data().join("cluster.json")).unwrap();
     let mut adding = cluster.keyrum("cluster", &["add", "us-east-1/4"]);
     let mut adding = adding.spawn().unwrap();
-    wait::until_true("node 4 in the cluster record", wait::SHORT, async || record().contains("\"id\": 4")).await;
+    wait::until_true("node 4 in the manifest", wait::SHORT, async || manifest().contains("\"id\": 4")).await;
     cluster.signal(Signal::KILL);
     cluster.wait_for_exit(wait::SHORT).await;
     assert!(!adding.wait().unwrap().success());
@@ -128,18 +128,18 @@ async fn lost_certificates_are_regenerated() {
     assert_restart_rejected("cannot be unlocked").await;
 }
 
-/// Catches a `keyrum dev` that does not rewrite a lost cluster record. If it were then killed, it could never start
+/// Catches a `keyrum dev` that does not rewrite a lost manifest. If it were then killed, it could never start
 /// from its data again.
 #[tokio::test]
-async fn dev_rewrites_a_lost_cluster_record() {
+async fn dev_rewrites_a_lost_manifest() {
     let dir = tempfile::tempdir().unwrap();
     let dev = Dev::start(&["--nodes", "1", "--data", dir.path().to_str().unwrap()]).await;
     let files = ["cluster.json", "cluster.spare.json", "run.json"].map(|name| dir.path().join(name));
-    let record = fs::read(&files[0]).unwrap();
+    let manifest = fs::read(&files[0]).unwrap();
     files.iter().for_each(|file| fs::remove_file(file).unwrap());
     let all_exist = async || files.iter().all(|file| file.exists());
     wait::until_true("rewritten files", wait::SHORT, all_exist).await;
-    assert_eq!(fs::read(&files[0]).unwrap(), record);
+    assert_eq!(fs::read(&files[0]).unwrap(), manifest);
     drop(dev);
 }
 

@@ -160,7 +160,7 @@ impl ClusterAddresses {
         scheme: &str,
         pid: impl Fn(&NodeName) -> Option<u32>,
     ) -> Self {
-        let regions = data_dir.record().regions.iter().map(|region| {
+        let regions = data_dir.manifest().regions.iter().map(|region| {
             let nodes = region.nodes.iter().map(|node| {
                 let name = NodeName { region: region.name.clone(), id: node.id };
                 NodeAddresses {
@@ -354,7 +354,7 @@ impl RunFile {
         // A node's directory is REGION/node-ID in the data directory.
         let mut nodes = self.regions.iter().flat_map(|(_, region)| &region.nodes);
         let recorded = nodes.next().and_then(|node| node.data.ancestors().nth(2));
-        recorded.is_some_and(|recorded| DataDir::has_record(recorded) && FileId::of(recorded) != FileId::of(data_dir))
+        recorded.is_some_and(|recorded| DataDir::has_manifest(recorded) && FileId::of(recorded) != FileId::of(data_dir))
     }
 
     /// Reads the `run.json` of a data directory. Fails if the supervisor that wrote it has exited.

@@ -40,7 +40,7 @@ const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a process may take to exit after an emulated power loss.
 const POWER_LOSS_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a node may take, before all nodes stop, to commit its in-memory records of when keys were last used.
+/// How long a node may take, before all nodes stop, to commit the times, kept in memory, at which keys were last used.
 const LAST_USE_COMMIT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Runs each node as a `keyrum node` child process.
@@ -138,7 +138,7 @@ impl HostedNode for ChildNode {
     }
 
     fn drain(&mut self, admin: AdminClient) -> BoxFuture<'_, ()> {
-        // Commit the node's records of when keys were last used. Errors are ignored, because the node retries when it
+        // Commit the times at which keys were last used. Errors are ignored, because the node retries when it
         // stops and logs any failure then.
         Box::pin(async move { drop(timeout(LAST_USE_COMMIT_TIMEOUT, admin.commit_last_uses()).await) })
     }

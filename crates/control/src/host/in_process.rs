@@ -166,7 +166,7 @@ impl NodeHost for InProcessHost {
     }
 
     fn update_routes(&self, data_dir: &DataDir) {
-        let regions = data_dir.record().regions.iter();
+        let regions = data_dir.manifest().regions.iter();
         self.update(|table| table.regions = regions.map(|region| region.name.clone()).collect());
     }
 

@@ -123,7 +123,7 @@ impl ProxyEndpoint {
 
 /// Returns the routes to the nodes that a data directory records.
 pub fn routes(data_dir: &DataDir, operator: Option<&Arc<OperatorConnector>>) -> Vec<(Region, Vec<ProxyTarget>)> {
-    let regions = data_dir.record().regions.iter().map(|region| {
+    let regions = data_dir.manifest().regions.iter().map(|region| {
         let nodes = region.nodes.iter().map(|node| {
             let name = NodeName { region: region.name.clone(), id: node.id };
             // A missing token is harmless, because a node whose token cannot be read does not start either.

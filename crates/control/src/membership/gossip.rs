@@ -46,7 +46,7 @@ pub async fn refresh(root: &Path) -> Result<(), DataError> {
     // Repeat, because a response may name further nodes. Do nothing if the cluster has one host, if a supervisor
     // (`keyrum cluster up`) runs it, or if the data directory is unusable, which the calling command reports itself.
     while let Ok(data_dir) = DataDir::read(root)
-        && data_dir.record().is_multi_host()
+        && data_dir.manifest().is_multi_host()
         && RunningCluster::supervised(root).is_err()
         && let Ok(cluster) = RunningCluster::standalone(&data_dir)
     {
@@ -68,7 +68,7 @@ pub async fn refresh(root: &Path) -> Result<(), DataError> {
 async fn remote_nodes(world: &World, root: &Path) -> Option<Vec<AdminClient>> {
     let root = root.to_owned();
     let read = move || {
-        let data_dir = DataDir::read(&root).ok().filter(|data_dir| data_dir.record().is_multi_host())?;
+        let data_dir = DataDir::read(&root).ok().filter(|data_dir| data_dir.manifest().is_multi_host())?;
         let mut nodes = data_dir.nodes();
         nodes.retain(|node| !data_dir.is_own(node));
         Some((RunningCluster::standalone(&data_dir).ok()?, nodes))
@@ -126,16 +126,16 @@ fn record_revocation(root: &Path) -> Result<(), DataError> {
 }
 
 /// How often a node checks `cluster.json` for changes.
-const RECORD_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const MANIFEST_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Watches `cluster.json` on behalf of a running node, and returns once the node has been removed from the cluster.
 ///
 /// When the other Regions or the removed nodes change, it makes the node reload them. When the node's own Region is
 /// new, it records that the Region has bootstrapped.
-pub async fn watch_cluster_record(world: &World, root: &Path, node: &NodeName) {
+pub async fn watch_manifest(world: &World, root: &Path, node: &NodeName) {
     let mut last_loaded = None;
     loop {
-        tokio::time::sleep(RECORD_POLL_INTERVAL).await;
+        tokio::time::sleep(MANIFEST_POLL_INTERVAL).await;
         let read = {
             let root = root.to_owned();
             move || DataDir::read(&root)

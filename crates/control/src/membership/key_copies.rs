@@ -18,7 +18,7 @@ impl OtherHosts {
     /// Queries all nodes that this host does not run.
     pub async fn query(data_dir: &DataDir) -> Result<Self, Failure> {
         let mut hosts = BTreeMap::new();
-        if !data_dir.record().is_multi_host() {
+        if !data_dir.manifest().is_multi_host() {
             return Ok(Self(hosts));
         }
 
@@ -28,7 +28,7 @@ impl OtherHosts {
         let responses = join_all(admins.values().map(|admin| admin.exchange_gossip(&gossip))).await;
 
         for (node, response) in admins.keys().zip(responses) {
-            let address = data_dir.node(node).map_or_default(|record| record.address.to_string());
+            let address = data_dir.node(node).map_or_default(|entry| entry.address.to_string());
             let files = hosts.entry(address).or_default();
             if let Ok(response) = response {
                 *files = response.key_files;
@@ -61,7 +61,7 @@ impl OtherHosts {
     pub fn check_bundle(&self, data_dir: &DataDir, region: &Region) -> Result<(), String> {
         self.check_locked_here_too(data_dir, region)?;
 
-        let mut regions = data_dir.record().regions.iter();
+        let mut regions = data_dir.manifest().regions.iter();
         let is_cluster_locked =
             data_dir.locked_region().is_some() || regions.any(|other| self.locking(&other.name).is_some());
         if is_cluster_locked && data_dir.is_joining(region) && data_dir.has_locked_keys(region) == Some(false) {

@@ -68,7 +68,7 @@ pub async fn add(root: &Path, node: &NodeName, placement: Option<NodePlacement>)
     // Another host may have removed the node before that probe. A later removal fails the change's precondition.
     gossip::refresh(root).await?;
     let data_dir = DataDir::read(root)?;
-    let record =
+    let entry =
         data_dir.node(node).ok_or_else(|| format!("another command has removed {node}; add a node with a new ID"))?;
 
     group.check_can_join(node)?;
@@ -76,13 +76,13 @@ pub async fn add(root: &Path, node: &NodeName, placement: Option<NodePlacement>)
         return Ok(next_steps(&data_dir, node));
     }
     // The node's process runs on another host, so there is no failure of it to watch for.
-    group.join(node, record.peer_address(), pending()).await?;
+    group.join(node, entry.peer_address(), pending()).await?;
     Ok(format!("{node} is now a voter in its Region's Raft group"))
 }
 
 /// Returns the instructions for starting a node that has been registered.
 fn next_steps(data_dir: &DataDir, node: &NodeName) -> String {
-    let record = data_dir.node(node).expect("the caller has registered the node");
+    let entry = data_dir.node(node).expect("the caller has registered the node");
     let signing_host = if certs::can_sign(&data_dir.certs()) {
         "on this machine"
     } else {
@@ -93,7 +93,7 @@ fn next_steps(data_dir: &DataDir, node: &NodeName) -> String {
          1. run `keyrum cluster bundle {node} --output FILE` {signing_host}\n\
          2. on the node's machine, run `keyrum cluster unpack FILE`, and start the node with the printed command\n\
          3. run `keyrum cluster add {node}` again to promote the node to voter",
-        record.api_address(),
+        entry.api_address(),
     )
 }
 
@@ -106,7 +106,7 @@ pub async fn remove(root: &Path, node: &NodeName) -> Result<String, Failure> {
         && !GroupStatus::query(&node.region, cluster.admins_of(&node.region)).await.has_member(node)
     {
         let node = node.to_string();
-        let existing = data_dir.record().describe_current();
+        let existing = data_dir.manifest().describe_current();
         return Err(SupervisorError::NoSuchNode { node, existing }.into());
     }
 

@@ -44,7 +44,7 @@ pub async fn add_region(root: &Path, region: &Region, placements: &[NodePlacemen
 
     // One of the cluster's original Regions cannot be added again.
     if data_dir.region(region).is_some_and(|known| !known.is_added_later) {
-        let existing = data_dir.record().describe_current();
+        let existing = data_dir.manifest().describe_current();
         let region = region.clone();
         return Err(DataError::RegionExists { region, existing }.into());
     }

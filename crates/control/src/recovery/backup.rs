@@ -47,8 +47,11 @@ pub async fn read(
     nodes: &BTreeMap<NodeName, AdminClient>,
     may_be_partial: bool,
 ) -> Result<ClusterImage, Failure> {
-    let mut image =
-        ClusterImage { record: data_dir.record().clone(), files: data_dir.shared_files()?, states: BTreeMap::new() };
+    let mut image = ClusterImage {
+        manifest: data_dir.manifest().clone(),
+        files: data_dir.shared_files()?,
+        states: BTreeMap::new(),
+    };
 
     // Find the leaders, and pin their states. For a partial backup, a Region without a leader is read further below.
     let mut leaders_by_region = BTreeMap::new();
@@ -80,7 +83,7 @@ pub async fn read(
     let mut states = download_all(&leaders_by_region, &pinned).await?;
 
     // Add each Region's state and key files to the image.
-    for region in data_dir.record().regions.iter().map(|region| &region.name) {
+    for region in data_dir.manifest().regions.iter().map(|region| &region.name) {
         match states.remove(region) {
             Some(state) => {
                 image.states.insert(region.clone(), state);
@@ -146,7 +149,7 @@ async fn add_key_files(
     let decode = move || Requirements::of(&name, &state).map(|requirements| (requirements, state));
     let (requirements, state) = World::real().blocking.run(decode).await?;
 
-    if let Err(problem) = requirements.check_regions(data_dir.record()) {
+    if let Err(problem) = requirements.check_regions(data_dir.manifest()) {
         record_gap_or_fail(image, may_be_partial, format!("{problem}, and no node that responds knows its addresses"))?;
     }
     let (files, problem) = key_files(data_dir, nodes, region, &requirements).await;
@@ -276,13 +279,13 @@ async fn key_files(
             };
         }
         let files = match source {
-            Some((node, admin)) if data_dir.record().is_multi_host() => {
+            Some((node, admin)) if data_dir.manifest().is_multi_host() => {
                 fetch_secret_files(node, admin, SecretFiles::Keys).await
             }
             _ => data_dir.key_files(region).map_err(Failure::from),
         };
 
-        let checked = files.map(|files| (requirements.check_keys(data_dir.record(), &files), files));
+        let checked = files.map(|files| (requirements.check_keys(data_dir.manifest(), &files), files));
         let problem = match checked {
             Ok((Ok(KeyProof::Unsealed), _)) if must_be_locked => format!(
                 "the key files of {region} are locked on this host, but not on the host that can supply them; run \
@@ -314,7 +317,7 @@ async fn key_files(
 /// host does not respond.
 async fn ca_files(data_dir: &DataDir, nodes: &BTreeMap<NodeName, AdminClient>) -> Result<FileList, Failure> {
     let mut files = data_dir.authority_files()?;
-    for (node, admin) in nodes.iter().filter(|_| data_dir.record().is_multi_host()) {
+    for (node, admin) in nodes.iter().filter(|_| data_dir.manifest().is_multi_host()) {
         if files.is_empty() {
             files = fetch_secret_files(node, admin, SecretFiles::Authority).await.unwrap_or_default();
         }

@@ -93,7 +93,7 @@ pub async fn compare(cluster: &RunningCluster, nodes: &[NodeReport]) -> Result<C
             .extend(leader.channels.into_iter().map(|channel| ((region.clone(), channel.to), channel.delivered)));
     }
     if let Ok(data_dir) = DataDir::read(cluster.directory()) {
-        reconciler.removed = data_dir.record().removed_regions.clone();
+        reconciler.removed = data_dir.manifest().removed_regions.clone();
     }
 
     let comparing = async {

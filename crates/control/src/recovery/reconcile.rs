@@ -118,7 +118,7 @@ impl Reconciler {
     }
 
     /// Renumbers the messages between two Regions, so that they accept each other's messages again after one has lost
-    /// part of its log. With `resend`, `other` then resends the records of the keys that both Regions have.
+    /// part of its log. With `resend`, `other` then resends the definitions of the keys that both Regions have.
     pub async fn reconnect(&self, region: &Region, other: &Region, resend: bool) -> Result<(), RegionError> {
         // The modes of `AdminClient::resume_channel`.
         const RENUMBER: bool = false;

@@ -28,7 +28,7 @@ impl Supervisor {
                 return SupervisorError::ClusterLost(self.data_dir().root().to_owned());
             }
 
-            let saved = self.ensure_record_saved();
+            let saved = self.ensure_manifest_saved();
             if let Err(error) = &saved
                 && !was_failing
             {
@@ -54,7 +54,7 @@ impl Supervisor {
         let has_lost_logs = self.presence() != Presence::Present || {
             let data_dir = self.data_dir();
             // A reset that has failed leaves no log either, but can be repeated.
-            let is_resetting = data_dir.record().resetting || lock(&self.unfinished_reset).is_some();
+            let is_resetting = data_dir.manifest().resetting || lock(&self.unfinished_reset).is_some();
             !is_resetting && !data_dir.has_raft_log()
         };
 
@@ -65,10 +65,10 @@ impl Supervisor {
     }
 
     /// Rewrites `cluster.json` if it is lost, corrupted or replaced by an older copy.
-    pub(super) fn ensure_record_saved(&self) -> Result<(), SupervisorError> {
+    pub(super) fn ensure_manifest_saved(&self) -> Result<(), SupervisorError> {
         self.check_directory_present()?;
-        if self.data_dir().ensure_record_saved()? {
-            self.has_rewritten_record.store(true, Ordering::SeqCst);
+        if self.data_dir().ensure_manifest_saved()? {
+            self.has_rewritten_manifest.store(true, Ordering::SeqCst);
             output::print_stderr(
                 "keyrum: rewrote cluster.json, which was missing or did not match the running cluster",
             );
@@ -94,8 +94,8 @@ impl Supervisor {
         self.fault_rules().discard();
         let data_dir = self.data_dir();
         let _ = std::fs::remove_file(data_dir.run_file());
-        if self.has_rewritten_record.load(Ordering::SeqCst) {
-            data_dir.remove_record_if_emptied();
+        if self.has_rewritten_manifest.load(Ordering::SeqCst) {
+            data_dir.remove_manifest_if_emptied();
         }
     }
 

@@ -28,7 +28,7 @@ impl Supervisor {
 
         let existing = self.data_dir().node(node);
         match existing {
-            Some(record) => self.finish_adding(node, record).await?,
+            Some(entry) => self.finish_adding(node, entry).await?,
             None => self.add_new_node(node).await?,
         }
         lock(&self.unfinished_additions).remove(node);
@@ -43,7 +43,7 @@ impl Supervisor {
         self.check_descriptors(new_nodes, existing_nodes)?;
         self.group_with_quorum(&node.region, None).await?;
 
-        let record = self.data_dir().add_node(node, &*self.world.entropy)?;
+        let entry = self.data_dir().add_node(node, &*self.world.entropy)?;
         lock(&self.unfinished_additions).insert(node.clone());
         if let Err(error) = self.start_added_node(node).await {
             // The Raft group does not know the node yet, so undo the addition completely. After a timeout, keep the
@@ -57,7 +57,7 @@ impl Supervisor {
         }
 
         let group = self.group_status(&node.region).await;
-        let Err(cause) = self.join(node, record, &group).await else {
+        let Err(cause) = self.join(node, entry, &group).await else {
             return Ok(());
         };
         Err(self.roll_back_node(node, cause).await)
@@ -74,7 +74,7 @@ impl Supervisor {
     }
 
     /// Resumes an interrupted addition of a node that is recorded.
-    async fn finish_adding(&self, node: &NodeName, record: ManifestNode) -> Result<(), SupervisorError> {
+    async fn finish_adding(&self, node: &NodeName, entry: ManifestNode) -> Result<(), SupervisorError> {
         // A promotion may have taken effect, wholly or in part, although its command failed. Repeating it is harmless.
         let is_unfinished = lock(&self.unfinished_additions).contains(node);
         let check_can_join = |group: &GroupStatus| match group.check_can_join(node) {
@@ -87,7 +87,7 @@ impl Supervisor {
             self.start_added_node(node).await?;
             let group = self.group_status(&node.region).await;
             check_can_join(&group)?;
-            self.join(node, record, &group).await
+            self.join(node, entry, &group).await
         };
         finished.await.map_err(|cause| match cause {
             SupervisorError::HasLeft { .. } => cause,
@@ -96,8 +96,8 @@ impl Supervisor {
     }
 
     /// Adds a running node to its Raft group as a learner, promotes it once it has caught up, and updates the routes.
-    async fn join(&self, node: &NodeName, record: ManifestNode, group: &GroupStatus) -> Result<(), SupervisorError> {
-        group.join(node, record.peer_address(), self.wait_until_down(node)).await?;
+    async fn join(&self, node: &NodeName, entry: ManifestNode, group: &GroupStatus) -> Result<(), SupervisorError> {
+        group.join(node, entry.peer_address(), self.wait_until_down(node)).await?;
         self.host.update_routes(&self.data_dir());
         Ok(())
     }
@@ -149,7 +149,7 @@ impl Supervisor {
         self.retire_node(node).await
     }
 
-    /// Records a node as removed and stops it. Its ID cannot be used again. If the record cannot be saved, the node
+    /// Records a node as removed and stops it. Its ID cannot be used again. If the manifest cannot be saved, the node
     /// keeps running, so that the removal can be repeated.
     async fn retire_node(&self, node: &NodeName) -> Result<(), SupervisorError> {
         self.data_dir().remove_node(node)?;

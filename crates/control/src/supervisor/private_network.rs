@@ -25,7 +25,7 @@ pub(super) struct PrivateNetwork {
 impl PrivateNetwork {
     /// Creates the network of the nodes in `data_dir`.
     pub(super) fn new(outside: &World, data_dir: &DataDir) -> Self {
-        let nodes = data_dir.record().regions.iter().flat_map(|region| &region.nodes);
+        let nodes = data_dir.manifest().regions.iter().flat_map(|region| &region.nodes);
         let addresses = nodes.flat_map(|node| [node.api_address(), node.peer_address(), node.admin_address()]);
         let closed = addresses.map(|address| (address, unbounded_channel().0));
         Self { queues: Arc::new(Mutex::new(closed.collect())), host: Address::LOCALHOST, outside: outside.clone() }

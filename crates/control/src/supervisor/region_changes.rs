@@ -125,7 +125,7 @@ impl Supervisor {
             // These are estimates. This process holds both ends of every connection.
             let files_and_listeners = 8;
             let for_peers = 4 * (new_nodes + 2 * existing_nodes);
-            let for_other_regions = 6 * self.data_dir().record().regions.len();
+            let for_other_regions = 6 * self.data_dir().manifest().regions.len();
             new_nodes * (files_and_listeners + for_peers) + for_other_regions
         } else {
             // The supervisor has only a node's pipes, and the endpoint's connections to it: about 6 descriptors.
@@ -201,7 +201,7 @@ impl Supervisor {
     ) -> Result<Vec<String>, SupervisorError> {
         let new_regions: Vec<Region> = {
             let data_dir = self.data_dir();
-            let names = data_dir.record().regions.iter().map(|region| &region.name);
+            let names = data_dir.manifest().regions.iter().map(|region| &region.name);
             names.filter(|name| data_dir.is_joining(name) || added == Some(name)).cloned().collect()
         };
 

@@ -59,8 +59,8 @@ impl Supervisor {
         let mut failures = Vec::new();
         // The node with the lowest ID bootstraps its Region, so it starts last.
         for name in data_dir.nodes().into_iter().rev() {
-            let record = data_dir.node(&name).expect("a listed node has a record");
-            let world = network.world_at(record.address);
+            let entry = data_dir.node(&name).expect("a listed node is in the manifest");
+            let world = network.world_at(entry.address);
             match RunningNode::start_in_private(&world, &data_dir, &topology, &name, &unlock).await {
                 Ok(node) => nodes.push(node),
                 Err(error) => failures.push((name, error)),
@@ -80,14 +80,14 @@ impl Supervisor {
         join_all(drained.into_iter().map(DrainedNode::stop_with_cluster)).await;
         seeded?;
 
-        let regions = data_dir.record().regions.iter().map(|region| region.name.clone());
+        let regions = data_dir.manifest().regions.iter().map(|region| region.name.clone());
         Ok(regions.filter(|name| data_dir.is_joining(name)).collect())
     }
 
     /// Introduces the Regions to each other, provisions them, and waits for the messages that this has caused.
     async fn provision_through(&self, nodes: &[&RunningNode], world: &World) -> Result<(), Failure> {
         self.data_dir().record_bootstrapped()?;
-        let home_region = self.data_dir().record().regions[0].name.clone();
+        let home_region = self.data_dir().manifest().regions[0].name.clone();
         let mut home_admins = Vec::new();
         let mut services = Vec::new();
         for node in nodes {

@@ -183,7 +183,7 @@ impl Supervisor {
         if self.host.rewind(&points, &replace_key_stores).await.is_none() {
             return false;
         }
-        let first_region = self.data_dir().record().regions[0].name.clone();
+        let first_region = self.data_dir().manifest().regions[0].name.clone();
         if handle.is_none() && !super::rewind::end_sessions(&self.host.local_services(), &first_region).await {
             return false;
         }
@@ -299,7 +299,7 @@ impl Supervisor {
     }
 
     fn region_names(&self) -> Vec<Region> {
-        self.data_dir().record().regions.iter().map(|region| region.name.clone()).collect()
+        self.data_dir().manifest().regions.iter().map(|region| region.name.clone()).collect()
     }
 
     /// Waits for a leader in every Region, provisions the cluster if `mode` calls for it, and opens the endpoint.
@@ -338,7 +338,7 @@ impl Supervisor {
     }
 
     /// Waits until the nodes of the Regions that are bootstrapping respond. A quorum elects a leader without a slow
-    /// node, and the record of the bootstrap should list that node as started too.
+    /// node, and the manifest should list that node as started too.
     async fn wait_for_first_starts(&self) {
         let mut nodes = self.node_names();
         nodes.retain(|node| self.data_dir().region(&node.region).is_some_and(|region| !region.bootstrapped));

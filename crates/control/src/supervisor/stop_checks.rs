@@ -1,7 +1,7 @@
 //! Protects data that exists only in memory from being lost when nodes stop.
 //!
 //! *Key files* store a Region's domain key, which encrypts all of its secrets, and its Region key, with which other
-//! Regions wrap key material for it. `cluster.json` is the cluster's *record* of its Regions and nodes. If one of these
+//! Regions wrap key material for it. `cluster.json` is the cluster's *manifest* of its Regions and nodes. If one of these
 //! files is deleted or corrupted while the cluster runs, the only good copy is in memory. The supervisor has such files
 //! rewritten, and rejects a stop or restart while that fails, or while a silent node may hold the only copy.
 
@@ -107,12 +107,12 @@ impl Supervisor {
     }
 
     /// Makes the nodes of `region`, or of all Regions for `None`, rewrite any missing key files. If keys or the
-    /// cluster's record would still be lost when the nodes stop, returns a message about that.
+    /// cluster's manifest would still be lost when the nodes stop, returns a message about that.
     pub(super) async fn keys_at_risk(&self, region: Option<&Region>) -> Option<String> {
         if self.has_lost_cluster() {
             return None;
         }
-        if let Err(error) = self.ensure_record_saved() {
+        if let Err(error) = self.ensure_manifest_saved() {
             return Some(format!(
                 "the cluster's configuration exists only in this process's memory, because cluster.json cannot be \
                  rewritten: {error}"

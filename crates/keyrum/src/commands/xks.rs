@@ -111,7 +111,7 @@ fn open_existing(data: &Path) -> Result<MockKeyStore, Failure> {
 
     // A test cluster keeps its mock proxy in its own data directory.
     let data = data.canonicalize()?;
-    if let Some(cluster) = data.ancestors().find(|ancestor| DataDir::has_record(ancestor)) {
+    if let Some(cluster) = data.ancestors().find(|ancestor| DataDir::has_manifest(ancestor)) {
         ownership::act_as_owner(cluster.to_owned());
     }
     Ok(MockKeyStore::open(&World::real(), &data)?)

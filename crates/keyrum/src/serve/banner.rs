@@ -43,7 +43,7 @@ keyrum is ready: {description}. Ctrl-C stops it.
   data     {data}{data_note}
   clients  eval \"$(keyrum env{selector})\"
 ",
-        description = data_dir.record().describe_current(),
+        description = data_dir.manifest().describe_current(),
         data = data.display(),
     );
     output::print_styled(&output::colour::highlight(&escape_for_terminal(&text)), "");

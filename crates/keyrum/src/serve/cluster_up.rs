@@ -84,7 +84,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         client_context: topology.emulation.client_context.clone(),
         provision: Arc::new(contents),
     };
-    let cluster_id = data_dir.record().cluster_id.clone();
+    let cluster_id = data_dir.manifest().cluster_id.clone();
     let supervisor = Supervisor::new(&world, data_dir, host.clone(), settings);
 
     let has_console = console_access.is_some();

@@ -47,7 +47,7 @@ pub(super) fn claim_data_dir(
 fn require_no_foreign_run_file(data: &Path) -> Result<(), Failure> {
     let file = data.join("run.json");
     let is_foreign = |bytes: Vec<u8>| serde_json::from_slice::<RunFile>(&bytes).is_err();
-    if !DataDir::has_record(data) && std::fs::read(&file).is_ok_and(is_foreign) {
+    if !DataDir::has_manifest(data) && std::fs::read(&file).is_ok_and(is_foreign) {
         let file = file.display();
         return Err(format!(
             "this start would overwrite {file}; move that file, or choose another directory with --data"
@@ -59,7 +59,7 @@ fn require_no_foreign_run_file(data: &Path) -> Result<(), Failure> {
 
 /// Returns whether a file is where `keyrum cluster up` stores a cluster's topology.
 fn is_topology_copy(file: &Path) -> bool {
-    file.ends_with(TOPOLOGY) && file.parent().is_some_and(DataDir::has_record)
+    file.ends_with(TOPOLOGY) && file.parent().is_some_and(DataDir::has_manifest)
 }
 
 /// Fails if `topology`, which comes from flags and defaults, lacks a protection of the topology that `data` stores.

@@ -88,7 +88,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     require_stored_protections(&data, &topology)?;
     keyrum_operator::ownership::warn_about_takeover(&data);
     let (dir, unlock) = prepare_data_dir(&args, &world, &data, &mut topology, &mut signals).await?;
-    let (root, cluster_id) = (dir.root().to_owned(), dir.record().cluster_id.clone());
+    let (root, cluster_id) = (dir.root().to_owned(), dir.manifest().cluster_id.clone());
 
     // Assemble the supervisor and the endpoint. No node starts until `Session::run`.
     let assembly = Assembly::new(&args, &world, &topology, unlock);

@@ -51,7 +51,7 @@ pub(crate) async fn run(args: cli::Endpoint) -> Result<ExitCode, Failure> {
         "keyrum: the endpoint accepts requests at {}://{} for {}; Ctrl-C stops it\n",
         topology.scheme(),
         server.local_addr(),
-        data_dir.record().describe_current()
+        data_dir.manifest().describe_current()
     ));
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
         tracing::warn!(%error, "cannot notify systemd that the endpoint is ready");

@@ -77,7 +77,7 @@ impl Layout {
 
     fn resolve(args: &LayoutFlags<'_>, settings: &local_kms_env::Settings) -> Result<Self, Failure> {
         let data_dir = args.data.as_ref().and_then(|data| DataDir::read(data).ok());
-        let recorded = data_dir.as_ref().map_or(&[][..], |data_dir| &data_dir.record().regions);
+        let recorded = data_dir.as_ref().map_or(&[][..], |data_dir| &data_dir.manifest().regions);
         let mut region_names = initial_regions(settings, recorded);
         // Without --nodes, a new Region gets as many nodes as the first Region was bootstrapped with.
         let first_region_nodes = recorded.first().map(|first| first.initial_members.len() as u64);
@@ -124,7 +124,7 @@ impl Layout {
             contents,
             inputs: input_files(&deployment),
             local_kms: None,
-            has_data: data_dir.is_some_and(|data_dir| data_dir.record().has_started()),
+            has_data: data_dir.is_some_and(|data_dir| data_dir.manifest().has_started()),
         })
     }
 }

@@ -15,7 +15,7 @@ use keyrum_consensus::StopReason;
 use keyrum_console::Access;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::discovery::RunningCluster;
-use keyrum_control::membership::gossip::{self, watch_cluster_record};
+use keyrum_control::membership::gossip::{self, watch_manifest};
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_crypto::Unlock;
 use keyrum_endpoint::console::ConsoleHandler;
@@ -44,7 +44,7 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
     let (world, data_dir, name) = (&setup.world, &setup.data_dir, &setup.name);
     let (topology, unlock) = (&setup.topology, &setup.unlock);
     let node = RunningNode::start(world, data_dir, topology, name, unlock).await?;
-    let is_multi_host = data_dir.record().is_multi_host();
+    let is_multi_host = data_dir.manifest().is_multi_host();
     // Exchange the list of nodes with the other hosts in the background.
     if is_multi_host {
         keyrum_runtime::spawn(gossip::run_periodically(world.clone(), data_dir.root().to_owned()));
@@ -58,7 +58,7 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
     // `declare_identities` never completes, and is here only to be polled.
     let shutdown = async {
         tokio::select! {
-            () = watch_cluster_record(world, data_dir.root(), name), if is_multi_host || !args.supervised => {}
+            () = watch_manifest(world, data_dir.root(), name), if is_multi_host || !args.supervised => {}
             () = signals.next() => {}
             () = declare_identities => {}
             () = wait_for_stdin_close(), if args.supervised => {}
@@ -82,7 +82,7 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
 
 /// Everything that the node needs to start, and to restart.
 struct NodeSetup {
-    record: ManifestNode,
+    entry: ManifestNode,
     unlock: Unlock,
     data_dir: DataDir,
     name: NodeName,
@@ -113,10 +113,10 @@ impl NodeSetup {
         }
         let (data_dir, name) = find_node(args, &topology)?;
         // Only the first Region, the home Region, accepts changes to identities.
-        let is_in_home = data_dir.record().regions.first().is_some_and(|home| home.name == name.region);
+        let is_in_home = data_dir.manifest().regions.first().is_some_and(|home| home.name == name.region);
         let has_file = topology.identities.as_ref().is_some_and(|file| file.exists());
         topology.awaits_identity_file.send_replace(!args.supervised && is_in_home && has_file);
-        let own_address = data_dir.node(&name).map(|record| record.address);
+        let own_address = data_dir.node(&name).map(|entry| entry.address);
         if let (true, Some(Address::Ip(IpAddr::V4(own_ip)))) = (args.supervised, own_address)
             && !own_ip.is_loopback()
         {
@@ -145,13 +145,13 @@ impl NodeSetup {
                 .await
                 .map_err(|error| mock_key_stores_error(data_dir.root(), &error))?;
         }
-        let record =
+        let entry =
             data_dir.node(&name).ok_or("this node was removed from the cluster; add a node with a new ID instead")?;
         // Under a supervisor, the endpoint in front of the nodes serves the console.
         if !args.supervised {
-            topology.console = create_console(args, &world, &topology, &data_dir, &name, &record)?;
+            topology.console = create_console(args, &world, &topology, &data_dir, &name, &entry)?;
         }
-        Ok(Self { record, unlock, data_dir, name, topology, world })
+        Ok(Self { entry, unlock, data_dir, name, topology, world })
     }
 
     /// Returns a future that declares the topology's identities if this node is responsible for them, and that never
@@ -159,7 +159,7 @@ impl NodeSetup {
     fn declare_identities(&self, is_supervised: bool) -> impl Future<Output = ()> {
         // Only the first Region, the home Region, accepts changes to identities. A standalone node of that Region
         // declares the topology's identities through its own admin API.
-        let home = self.data_dir.record().regions.first();
+        let home = self.data_dir.manifest().regions.first();
         let declares_identities = !is_supervised && home.is_some_and(|home| home.name == self.name.region);
         let standalone = RunningCluster::standalone(&self.data_dir).ok();
         let admin_client = standalone.and_then(|standalone| standalone.admin(&self.world, &self.name));
@@ -176,11 +176,11 @@ impl NodeSetup {
 
     /// Prints the URLs of a standalone node's API and console.
     fn print_addresses(&self, is_console_shared: bool) {
-        let (name, record, topology) = (&self.name, &self.record, &self.topology);
-        let listen_addr = record.listen_address(record.api);
+        let (name, entry, topology) = (&self.name, &self.entry, &self.topology);
+        let listen_addr = entry.listen_address(entry.api);
         // Clients cannot connect to a wildcard listen address, so print the loopback address instead.
         let (scheme, local) = (topology.scheme(), connectable_addr(listen_addr));
-        let api = format!("{scheme}://{}", record.api_address());
+        let api = format!("{scheme}://{}", entry.api_address());
         // The URL uses the IP address, because the console rejects most host names.
         let console = match (&topology.console, is_console_shared) {
             (None, _) => String::new(),
@@ -220,14 +220,14 @@ fn create_console(
     topology: &Topology,
     data_dir: &DataDir,
     name: &NodeName,
-    record: &ManifestNode,
+    entry: &ManifestNode,
 ) -> Result<Option<Arc<dyn ConsoleHandler>>, Failure> {
     let Some(access) = console::access(&args.console, topology, data_dir, name)? else {
         return Ok(None);
     };
     let cluster = LocalCluster::at(data_dir.root().to_owned());
     let access =
-        Access { read_only: !args.console_acts, own_address: Some(record.listen_address(record.api).ip()), ..access };
+        Access { read_only: !args.console_acts, own_address: Some(entry.listen_address(entry.api).ip()), ..access };
     Ok(Some(console::create(world, topology, &cluster, access)))
 }
 

@@ -18,7 +18,7 @@ use keyrum_server::http::Options;
 use keyrum_service::{RemoteRegionConfig, Settings};
 use keyrum_store::StoreConfig;
 
-use super::{StartRecord, Storage};
+use super::{StartCounter, Storage};
 
 /// The parts and settings of one node.
 pub struct Blueprint {
@@ -38,8 +38,8 @@ pub struct Blueprint {
     pub restored_state: Option<PathBuf>,
     /// The file that shows that this founding node has never participated in Raft, if it exists.
     pub founder_marker: Option<PathBuf>,
-    /// The record of the node's starts, which is kept outside the store.
-    pub start_record: Arc<dyn StartRecord>,
+    /// The count of the node's starts, which is kept outside the store.
+    pub start_counter: Arc<dyn StartCounter>,
     /// Whether the node is the only node of its Region.
     pub is_only_node: bool,
     /// The Region's domain key, the root key that encrypts all of the Region's secrets.

@@ -42,10 +42,10 @@ pub(super) async fn wait_for_ports(addresses: &[SocketAddr]) {
 }
 
 /// Returns the `World` for connections to peers. A node with its own loopback address connects from that address.
-pub(super) fn peers_world(world: &World, record: &ManifestNode) -> World {
+pub(super) fn peers_world(world: &World, entry: &ManifestNode) -> World {
     let mut world = world.clone();
     // Between hosts, the kernel's routing selects the source address.
-    if let Address::Ip(IpAddr::V4(own_ip)) = record.address
+    if let Address::Ip(IpAddr::V4(own_ip)) = entry.address
         && own_ip.is_loopback()
         && own_ip != Ipv4Addr::LOCALHOST
     {

@@ -30,14 +30,14 @@ pub(super) fn read(
     unlock: &Unlock,
 ) -> Result<Blueprint, NodeError> {
     let node = ListedNode::find(data_dir, topology, name);
-    let record = &node.record;
+    let entry = &node.entry;
     if data_dir.has_lost_data(name) {
         return Err(NodeError::DataMissing { node: name.clone(), store: storage.path.clone() });
     }
 
     let files = StartupFiles::read(world, data_dir, topology, name, unlock)?;
     let service = node.service_settings(&storage, files.attestation_roots, files.domain_keys, files.key_stores);
-    let is_multi_host = data_dir.record().is_multi_host();
+    let is_multi_host = data_dir.manifest().is_multi_host();
     // Only a multi-host cluster uses the node's TLS credentials for more than its peer connections.
     let credentials = files.links.credentials().cloned().filter(|_| is_multi_host);
     let remote_regions = node.remote_region_config(files.region_key, files.pinned, credentials.clone());
@@ -48,12 +48,12 @@ pub(super) fn read(
         name: name.clone(),
         process_id: Some(std::process::id()),
         world: world.clone(),
-        peers_world: peers_world(world, record),
+        peers_world: peers_world(world, entry),
         storage,
-        store: store_config(topology.history, data_dir.record().bounded_history),
+        store: store_config(topology.history, data_dir.manifest().bounded_history),
         restored_state: Some(data_dir.restored_state_file(name)).filter(|file| file.exists()),
         founder_marker: Some(data_dir.founder_marker_file(name)).filter(|file| file.exists()),
-        start_record: Arc::new(node.start_files()),
+        start_counter: Arc::new(node.start_files()),
         is_only_node: node.region.nodes.len() == 1,
         keyring: files.keyring,
         key_file: data_dir.domain_key_file(&name.region),
@@ -65,44 +65,44 @@ pub(super) fn read(
         audit: audit.map(|plan| AuditTarget::Files(plan.settings())),
         endpoint: endpoint_settings(topology, topology.reads_at(&name.region, name.id)),
         console: topology.console.clone(),
-        api: (record.listen_address(record.api), api),
-        admin: (record.listen_address(record.admin), admin),
+        api: (entry.listen_address(entry.api), api),
+        admin: (entry.listen_address(entry.admin), admin),
         admin_token: files.admin_token,
         admin_directory: crate::data::FileId::of(data_dir.root()).filter(|_| topology.is_supervised),
         host_routes: credentials.map(|credentials| data_dir.host_handlers(world, name, credentials)),
-        ports: record.listeners().into_iter().collect(),
+        ports: entry.listeners().into_iter().collect(),
     })
 }
 
-/// A node that a data directory lists, with the records and the topology from which its settings derive.
+/// A node that a data directory lists, with its entries in the manifest and the topology from which its settings derive.
 struct ListedNode<'a> {
     data_dir: &'a DataDir,
     topology: &'a Topology,
     name: &'a NodeName,
-    record: ManifestNode,
+    entry: ManifestNode,
     region: &'a ManifestRegion,
 }
 
 impl<'a> ListedNode<'a> {
     fn find(data_dir: &'a DataDir, topology: &'a Topology, name: &'a NodeName) -> Self {
-        let record = data_dir.node(name).expect("the caller took the node's name from this data directory");
+        let entry = data_dir.node(name).expect("the caller took the node's name from this data directory");
         let region = data_dir.region(&name.region).expect("a listed node's Region is listed too");
-        Self { data_dir, topology, name, record, region }
+        Self { data_dir, topology, name, entry, region }
     }
 
     fn group_config(&self) -> GroupConfig {
         let (data_dir, name, region) = (self.data_dir, self.name, self.region);
         GroupConfig {
-            cluster_id: data_dir.record().cluster_id.clone(),
+            cluster_id: data_dir.manifest().cluster_id.clone(),
             region: name.region.clone(),
             node: name.id,
-            listen: self.record.listen_address(self.record.peer).to_string(),
+            listen: self.entry.listen_address(self.entry.peer).to_string(),
             peers: data_dir.peers(&name.region),
             remote_regions: data_dir.remote_regions(&name.region),
             // Normally only the initial members bootstrap a Region. A reset, which deletes all data of a single-host
             // cluster, makes the nodes that were added later bootstrap too.
             bootstrap: !region.bootstrapped
-                && (region.initial_members.contains(&name.id) || !data_dir.record().is_multi_host()),
+                && (region.initial_members.contains(&name.id) || !data_dir.manifest().is_multi_host()),
             snapshot_every: self.topology.snapshot_entries,
             timing: self.topology.timing(),
             rebuilds_past_states: self.topology.test_clock,
@@ -127,7 +127,7 @@ impl<'a> ListedNode<'a> {
             attestation_roots: Arc::new(attestation_roots),
             custom_tags: topology.custom_tags,
             // The first Region is where the cluster's accounts, users and roles are written.
-            identity_home: data_dir.record().regions.first().map(|home| home.name.clone()),
+            identity_home: data_dir.manifest().regions.first().map(|home| home.name.clone()),
             is_added_region: self.region.is_added_later,
             has_identity_file: topology.identities.is_some(),
             awaits_identity_file: topology.awaits_identity_file.clone(),

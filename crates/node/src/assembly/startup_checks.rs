@@ -19,7 +19,7 @@ use crate::files;
 
 /// Records a node's starts outside its store, so that a store that was deleted or restored from a backup is detected.
 /// Each start has a higher number than the one before, and the store records that number too. The methods block.
-pub trait StartRecord: Send + Sync + 'static {
+pub trait StartCounter: Send + Sync + 'static {
     /// Records that the node has a store.
     fn record_store_exists(&self) -> Result<(), NodeError>;
 
@@ -29,11 +29,11 @@ pub trait StartRecord: Send + Sync + 'static {
     /// Records the number of this start.
     fn record_start(&self, number: u64) -> Result<(), NodeError>;
 
-    /// Returns the record's location, for error messages.
+    /// Returns the counter's location, for error messages.
     fn location(&self) -> PathBuf;
 }
 
-/// The start record in a data directory.
+/// The start counter in a data directory.
 pub(super) struct StartFiles {
     /// An empty file whose existence shows that the node has had a store.
     pub(super) store_marker: PathBuf,
@@ -42,7 +42,7 @@ pub(super) struct StartFiles {
     pub(super) last_start: u64,
 }
 
-impl StartRecord for StartFiles {
+impl StartCounter for StartFiles {
     fn record_store_exists(&self) -> Result<(), NodeError> {
         let file = self.store_marker.clone();
         files::touch(&file).map_err(|cause| NodeError::StartNotRecorded { file, cause })
@@ -72,11 +72,11 @@ pub(super) async fn open_checked(blueprint: &Blueprint) -> Result<Store, NodeErr
     check_domain_key(&store, path, &blueprint.keyring, &blueprint.key_file)?;
     install_restored_state(blueprint, &store).await?;
     // The only node of a Region has promised nothing to a peer, so it may start on older data.
-    if !blueprint.is_only_node && last_start(&store)? < blueprint.start_record.last_start() {
+    if !blueprint.is_only_node && last_start(&store)? < blueprint.start_counter.last_start() {
         return Err(NodeError::DataOutdated {
             node: name.clone(),
             store: path.clone(),
-            file: blueprint.start_record.location(),
+            file: blueprint.start_counter.location(),
         });
     }
     admit_founder(blueprint, &store).await?;
@@ -119,7 +119,7 @@ async fn install_restored_state(blueprint: &Blueprint, store: &Store) -> Result<
 async fn open(blueprint: &Blueprint) -> Result<Store, NodeError> {
     let deadline = Instant::now() + PREVIOUS_PROCESS_WAIT;
     loop {
-        let (storage, starts) = (Arc::clone(&blueprint.storage), Arc::clone(&blueprint.start_record));
+        let (storage, starts) = (Arc::clone(&blueprint.storage), Arc::clone(&blueprint.start_counter));
         let mut config = blueprint.store.clone();
         config.switches = blueprint.world.switches();
         let open_store = move || {

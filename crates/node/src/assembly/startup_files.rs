@@ -54,7 +54,7 @@ impl StartupFiles {
 
         let links = Links::mutual_tls(
             &data_dir.certs(),
-            &data_dir.record().cluster_id,
+            &data_dir.manifest().cluster_id,
             &name.region,
             name.id,
             world.clock.clone(),

@@ -46,7 +46,7 @@ pub enum DataError {
     #[error("{} is missing, but node data exists, such as {}: restore cluster.json, for example from a copy of the \
          directory (`keyrum cluster backup` saves it as cluster.original.json), or pass another directory with --data; \
          nothing was changed", dir.join("cluster.json").display(), data.display())]
-    RecordMissing {
+    ManifestMissing {
         /// The data directory.
         dir: PathBuf,
         /// The directory of a node that has data.

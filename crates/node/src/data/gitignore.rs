@@ -13,9 +13,9 @@ use std::path::Path;
 
 use keyrum_types::Region;
 
-use super::backup::copy::ORIGINAL_RECORD;
+use super::backup::copy::ORIGINAL_MANIFEST;
 use super::backup::secret_files::ORIGINAL_AUTHORITY;
-use super::record::{RECORD_FILE, SPARE_RECORD_FILE};
+use super::manifest::{MANIFEST_FILE, SPARE_MANIFEST_FILE};
 use super::{STACK_FILES, TOPOLOGY, directory_entries, disposable};
 
 const GITIGNORE: &str = ".gitignore";
@@ -79,9 +79,9 @@ fn contains_working_directory(root: &Path) -> bool {
 
 /// Returns whether an entry of the data directory belongs to Keyrum, and not to the user.
 fn belongs_to_keyrum(root: &Path, entry: &Path) -> bool {
-    let files = [RECORD_FILE, SPARE_RECORD_FILE, ORIGINAL_RECORD, STACK_FILES, "domain-key.rotating"];
+    let files = [MANIFEST_FILE, SPARE_MANIFEST_FILE, ORIGINAL_MANIFEST, STACK_FILES, "domain-key.rotating"];
     // A topology file that was there before the cluster is the user's.
-    let is_own_topology = entry.ends_with(TOPOLOGY) && root.join(RECORD_FILE).exists();
+    let is_own_topology = entry.ends_with(TOPOLOGY) && root.join(MANIFEST_FILE).exists();
     // Disposable entries, such as the lock file, are Keyrum's. The exception is `certs`, which the user may share.
     let is_own_disposable = !entry.ends_with("certs") && disposable::is_disposable(root, entry);
     files.iter().any(|name| entry.ends_with(name)) || is_own_topology || is_keyrum_directory(entry) || is_own_disposable
@@ -146,7 +146,7 @@ mod tests {
             for directory in ["certs", "us-east-1"] {
                 fs::create_dir(root.join(directory)).unwrap();
             }
-            for file in ["lock", RECORD_FILE, "us-east-1/domain.key"].into_iter().chain(users_file) {
+            for file in ["lock", MANIFEST_FILE, "us-east-1/domain.key"].into_iter().chain(users_file) {
                 fs::write(root.join(file), "text").unwrap();
             }
             if users_file.is_some() {

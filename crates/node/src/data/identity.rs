@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fmt, io};
 
-use super::record::{RECORD_FILE, SPARE_RECORD_FILE};
+use super::manifest::{MANIFEST_FILE, SPARE_MANIFEST_FILE};
 use super::{DataDir, find_node_data, is_locked};
 
 /// Identifies a file or a directory on this machine, under any of its paths.
@@ -40,7 +40,7 @@ pub struct Claim {
 pub enum Presence {
     /// The cluster's files, or some of them.
     Present,
-    /// Neither the cluster's record nor any node's data.
+    /// Neither the cluster's manifest nor any node's data.
     Removed,
     /// Another directory, or one that another process has claimed since.
     Replaced,
@@ -62,7 +62,7 @@ impl Claim {
 
         if now.lock.is_some() && is_locked(root) {
             Presence::Replaced
-        } else if !DataDir::has_record(root) && find_node_data(root).is_none() && !data_dir.has_raft_log() {
+        } else if !DataDir::has_manifest(root) && find_node_data(root).is_none() && !data_dir.has_raft_log() {
             Presence::Removed
         } else if now.directory.is_some() && now.directory != self.directory {
             Presence::Replaced
@@ -81,10 +81,10 @@ impl DataDir {
         })
     }
 
-    /// Removes a record that this process rewrote while the directory was being emptied. It would block the next start.
-    pub fn remove_record_if_emptied(&self) {
+    /// Removes a manifest that this process rewrote while the directory was emptied. It would block the next start.
+    pub fn remove_manifest_if_emptied(&self) {
         if !self.root.join("lock").exists() && find_node_data(&self.root).is_none() && !self.has_raft_log() {
-            for file in [RECORD_FILE, SPARE_RECORD_FILE] {
+            for file in [MANIFEST_FILE, SPARE_MANIFEST_FILE] {
                 let _ = std::fs::remove_file(self.root.join(file));
             }
         }

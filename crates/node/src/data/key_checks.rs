@@ -51,7 +51,7 @@ impl DataDir {
 
     /// Returns the first Region whose key files are locked on this host.
     pub fn locked_region(&self) -> Option<&Region> {
-        let mut regions = self.record.regions.iter().map(|region| &region.name);
+        let mut regions = self.manifest.regions.iter().map(|region| &region.name);
         regions.find(|region| self.has_locked_keys(region) == Some(true))
     }
 
@@ -75,7 +75,7 @@ impl DataDir {
     fn check_region_key(&self, region: &Region, file: PathBuf, actual: RegionPublicKey) -> Result<(), DataError> {
         match self.pinned_key(region) {
             Some(pinned) if pinned != actual => {
-                let mut regions = self.record.regions.iter().map(|region| &region.name);
+                let mut regions = self.manifest.regions.iter().map(|region| &region.name);
                 let owner = regions.find(|other| self.pinned_key(other) == Some(actual));
                 Err(DataError::OtherRegionKey { file, region: region.clone(), of: owner.cloned() })
             }

@@ -18,8 +18,8 @@ impl DataDir {
     }
 
     /// Returns the contents of `cluster.json`.
-    pub fn record(&self) -> &ClusterManifest {
-        &self.record
+    pub fn manifest(&self) -> &ClusterManifest {
+        &self.manifest
     }
 
     /// Returns the directory of the certificates.
@@ -58,7 +58,7 @@ impl DataDir {
             })?;
             Ok((region.name.clone(), key))
         };
-        let known = self.record.regions.iter();
+        let known = self.manifest.regions.iter();
         let known = known.filter(|region| region.name == *own || region.is_visible_to_others());
         known.map(pinned).collect()
     }
@@ -112,7 +112,7 @@ impl DataDir {
 
     /// Returns whether a node has had a store and has lost it. Such a node may have voted, so it must not start.
     pub fn has_lost_data(&self, node: &NodeName) -> bool {
-        let is_recorded = self.node(node).is_some_and(|record| record.started);
+        let is_recorded = self.node(node).is_some_and(|entry| entry.started);
         // A file that cannot be inspected is assumed to exist. Opening the store then reports the error.
         let exists = |file: PathBuf| file.try_exists().unwrap_or(true);
         let started = is_recorded || exists(self.last_start_file(node)) || exists(self.store_marker_file(node));
@@ -144,7 +144,7 @@ impl DataDir {
     /// Returns the `HOST:PORT` of a node's admin API. For an unknown node, the port is 0, on which nothing listens.
     pub fn admin_address(&self, node: &NodeName) -> String {
         let unreachable = || localhost().with_port(0);
-        self.node(node).map_or_else(unreachable, |record| record.admin_address())
+        self.node(node).map_or_else(unreachable, |entry| entry.admin_address())
     }
 
     /// Returns the path of a node's admin token.
@@ -152,15 +152,15 @@ impl DataDir {
         self.node_dir(node).join("admin.token")
     }
 
-    /// Returns a node's record, which has its address and ports.
+    /// Returns a node's entry in the manifest, which has its address and ports.
     pub fn node(&self, node: &NodeName) -> Option<ManifestNode> {
         let region = self.region(&node.region)?;
-        region.nodes.iter().find(|record| record.id == node.id).cloned()
+        region.nodes.iter().find(|entry| entry.id == node.id).cloned()
     }
 
-    /// Returns a Region's record.
+    /// Returns a Region's entry in the manifest.
     pub fn region(&self, name: &Region) -> Option<&ManifestRegion> {
-        self.record.regions.iter().find(|region| region.name == *name)
+        self.manifest.regions.iter().find(|region| region.name == *name)
     }
 
     /// Returns the nodes of all Regions, in the order of `cluster.json`.
@@ -169,7 +169,7 @@ impl DataDir {
             let name = |node: &ManifestNode| NodeName { region: region.name.clone(), id: node.id };
             region.nodes.iter().map(name).collect()
         };
-        self.record.regions.iter().flat_map(names_in).collect()
+        self.manifest.regions.iter().flat_map(names_in).collect()
     }
 
     /// Returns the peer address of each node of a Region.
@@ -181,7 +181,7 @@ impl DataDir {
     /// Returns the peer addresses of the nodes of all other Regions, except added Regions that are not bootstrapped
     /// yet.
     pub fn remote_regions(&self, region: &Region) -> BTreeMap<Region, BTreeMap<NodeId, String>> {
-        let others = self.record.regions.iter();
+        let others = self.manifest.regions.iter();
         let others = others.filter(|other| other.name != *region && other.is_visible_to_others());
         others.map(|other| (other.name.clone(), self.peers(&other.name))).collect()
     }

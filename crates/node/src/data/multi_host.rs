@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use keyrum_peers::{NodeName, RemovedNodes, certs};
 
+use super::manifest::ClusterManifest;
 use super::port_assignment::plan_of;
-use super::record::ClusterManifest;
-use super::{DataDir, DataError, lock, lock_within, read_record, restore_record_from_spare};
+use super::{DataDir, DataError, lock, lock_within, read_manifest, restore_manifest_from_spare};
 use crate::topology::Topology;
 
 /// How long a starting node waits for a CLI command to release the directory's lock. `cluster bundle` holds the lock
@@ -39,7 +39,7 @@ impl ClusterManifest {
         }
     }
 
-    /// Returns this record, extended by the Regions and nodes of `other` that it neither lists nor has removed.
+    /// Returns this manifest, extended by the Regions and nodes of `other` that it neither lists nor has removed.
     pub(super) fn with_nodes_of(mut self, other: Self) -> Self {
         for region in other.regions {
             if self.removed_regions.contains(&region.name) {
@@ -71,13 +71,13 @@ impl DataDir {
     /// Returns whether this host may run a node. In a multi-host cluster, this requires the node's certificate and
     /// admin token.
     pub fn is_own(&self, node: &NodeName) -> bool {
-        !self.record.is_multi_host()
+        !self.manifest.is_multi_host()
             || self.admin_token_file(node).exists() && certs::has_node(&self.certs(), &node.region, node.id)
     }
 
     /// Returns the given nodes, and all other nodes that share an address with one of them.
     pub fn hosted_with(&self, nodes: &[NodeName]) -> Vec<NodeName> {
-        let address = |node: &NodeName| self.node(node).map(|record| record.address);
+        let address = |node: &NodeName| self.node(node).map(|entry| entry.address);
         let mut all = self.nodes();
         all.retain(|other| nodes.iter().any(|node| address(node) == address(other)));
         all
@@ -102,7 +102,7 @@ impl DataDir {
     pub fn check_certificates(&self) -> Result<(), DataError> {
         let nodes = self.started_here();
         // A single host, or the host that has the CA's private key, can issue new certificates itself.
-        if !self.record.is_multi_host()
+        if !self.manifest.is_multi_host()
             || certs::can_sign(&self.certs())
             || !nodes.iter().any(|node| self.lacks_certificates(node))
         {
@@ -114,30 +114,30 @@ impl DataDir {
 
     /// Returns the nodes whose certificates are revoked.
     pub fn revoked_nodes(&self) -> RemovedNodes {
-        let regions = self.record.regions.iter();
+        let regions = self.manifest.regions.iter();
         let nodes =
             regions.flat_map(|region| region.removed.iter().map(|&id| NodeName { region: region.name.clone(), id }));
-        RemovedNodes { nodes: nodes.collect(), regions: self.record.removed_regions.clone() }
+        RemovedNodes { nodes: nodes.collect(), regions: self.manifest.removed_regions.clone() }
     }
 
     /// Creates any missing certificates for these nodes and for operators.
     pub(super) fn ensure_certs_of(&self, nodes: &[NodeName]) -> Result<(), DataError> {
-        let (certs_dir, cluster_id) = (self.certs(), &*self.record.cluster_id);
+        let (certs_dir, cluster_id) = (self.certs(), &*self.manifest.cluster_id);
         if certs::is_authority_missing(&certs_dir) {
             // A new CA would overwrite the only private key that the other hosts trust.
-            if self.record.is_multi_host() && !self.is_new && certs::can_sign(&certs_dir) {
+            if self.manifest.is_multi_host() && !self.is_new && certs::can_sign(&certs_dir) {
                 return Err(DataError::AuthorityCertificateLost { dir: certs_dir });
             }
             self.check_certificates()?;
         }
         // The CA's private key stays on the host where the cluster was created. No other host would trust a new CA.
-        if self.record.is_multi_host() && !certs::is_authority_missing(&certs_dir) && !certs::can_sign(&certs_dir) {
+        if self.manifest.is_multi_host() && !certs::is_authority_missing(&certs_dir) && !certs::can_sign(&certs_dir) {
             return Err(DataError::CannotSign { dir: certs_dir });
         }
         let names = nodes.iter().map(|node| (node.region.clone(), node.id));
         certs::ensure(&certs_dir, cluster_id, &names.collect::<Vec<_>>())?;
         // In a single-host cluster, operators use the nodes' admin tokens instead.
-        if self.record.is_multi_host() {
+        if self.manifest.is_multi_host() {
             certs::ensure_operator(&certs_dir, cluster_id)?;
         }
         Ok(())
@@ -146,11 +146,11 @@ impl DataDir {
     /// Rejects a single-host topology for a multi-host cluster, and the reverse.
     pub(super) fn check_host_mode(
         root: &std::path::Path,
-        record: &ClusterManifest,
+        manifest: &ClusterManifest,
         topology: &Topology,
     ) -> Result<(), DataError> {
-        let is_multi_host = record.is_multi_host();
-        if is_multi_host == topology.is_multi_host() || !record.has_started() {
+        let is_multi_host = manifest.is_multi_host();
+        if is_multi_host == topology.is_multi_host() || !manifest.has_started() {
             return Ok(());
         }
         Err(DataError::HostModeMismatch { dir: root.to_owned(), is_multi_host })
@@ -159,20 +159,20 @@ impl DataDir {
     /// Updates the nodes' addresses and ports in `cluster.json` from the topology. Does nothing in a single-host
     /// cluster, where `keyrum cluster up` has already done so.
     pub fn update_addresses(mut self, topology: &Topology) -> Result<Self, DataError> {
-        if !self.record.is_multi_host() && !topology.is_multi_host() {
+        if !self.manifest.is_multi_host() && !topology.is_multi_host() {
             return Ok(self);
         }
         // Another node on this host may be starting.
         let _lock =
-            if self.record.is_multi_host() { lock_within(&self.root, COMMAND_WAIT)? } else { lock(&self.root)? };
-        restore_record_from_spare(&self.root)?;
-        if let Some(record) = read_record(&self.root)? {
-            self.record = record;
+            if self.manifest.is_multi_host() { lock_within(&self.root, COMMAND_WAIT)? } else { lock(&self.root)? };
+        restore_manifest_from_spare(&self.root)?;
+        if let Some(manifest) = read_manifest(&self.root)? {
+            self.manifest = manifest;
         }
-        Self::check_host_mode(&self.root, &self.record, topology)?;
-        let before = self.record.clone();
-        self.record.apply_addresses(topology);
-        if self.record != before {
+        Self::check_host_mode(&self.root, &self.manifest, topology)?;
+        let before = self.manifest.clone();
+        self.manifest.apply_addresses(topology);
+        if self.manifest != before {
             self.save()?;
         }
         Ok(self)

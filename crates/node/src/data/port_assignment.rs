@@ -10,17 +10,17 @@ use crate::ports;
 use crate::topology::{NodePlan, Topology};
 
 impl DataDir {
-    /// Sets the address and ports of every node in the record. Port 0 means "not specified" in the topology, and "not
-    /// assigned yet" in the record. Fails if a port that the topology specifies is in use.
+    /// Sets the address and ports of every node in the manifest. Port 0 means "not specified" in the topology, and "not
+    /// assigned yet" in the manifest. Fails if a port that the topology specifies is in use.
     pub(super) fn assign_ports(&mut self, topology: &Topology, entropy: &dyn Entropy) -> Result<(), DataError> {
         if topology.is_multi_host() {
             // The topology specifies all ports, and most of them are on other hosts.
-            self.record.apply_addresses(topology);
+            self.manifest.apply_addresses(topology);
             return Ok(());
         }
 
         // The processes of the previous run may still be releasing their ports.
-        let nodes = self.record.regions.iter().flat_map(|region| &region.nodes);
+        let nodes = self.manifest.regions.iter().flat_map(|region| &region.nodes);
         let previous_listeners: Vec<_> =
             nodes.flat_map(ManifestNode::listeners).filter(|listener| listener.port() != 0).collect();
         ports::wait_for_previous_ports(&previous_listeners);
@@ -35,7 +35,7 @@ impl DataDir {
 
         // Allocate new ports only after all previous ports are reserved, so that no node gets another node's old port.
         let mut unassigned = Vec::new();
-        for region in &mut self.record.regions {
+        for region in &mut self.manifest.regions {
             for node in &mut region.nodes {
                 let name = NodeName { region: region.name.clone(), id: node.id };
                 let plan = plan_of(topology, &name);

@@ -28,15 +28,15 @@ use super::{
 use crate::files;
 use crate::topology::Topology;
 
-/// Adds the topology's new Regions to the record, and returns their names. Fails if the topology describes a different
+/// Adds the topology's new Regions to the manifest, and returns their names. Fails if the topology describes a different
 /// cluster.
 pub(super) fn add_new_regions(
     root: &Path,
-    record: &mut ClusterManifest,
+    manifest: &mut ClusterManifest,
     topology: &Topology,
     unlisted: UnlistedRegions,
 ) -> Result<Vec<Region>, DataError> {
-    let mut updated = record.clone();
+    let mut updated = manifest.clone();
     if unlisted == UnlistedRegions::Reject {
         // Drop an added Region that the topology omits, if none of its nodes has ever run. It is left from a failed
         // start.
@@ -50,7 +50,7 @@ pub(super) fn add_new_regions(
     }
     let names = new.iter().map(|region| region.name.clone()).collect();
     updated.regions.extend(new);
-    *record = updated;
+    *manifest = updated;
     Ok(names)
 }
 
@@ -74,7 +74,7 @@ impl DataDir {
     ) -> Result<(), DataError> {
         self.check_not_removed(name)?;
         if self.region(name).is_some() {
-            return Err(DataError::RegionExists { region: name.clone(), existing: self.record.describe_current() });
+            return Err(DataError::RegionExists { region: name.clone(), existing: self.manifest.describe_current() });
         }
         check_no_data(&self.root, name)?;
         // A Region that is added later is hidden from the other Regions until its bootstrap.
@@ -84,9 +84,9 @@ impl DataDir {
             *port = self.ports.allocate(Ipv4Addr::LOCALHOST.into(), entropy)?;
         }
         self.create_domain_keys(std::slice::from_ref(name), entropy)?;
-        self.record.regions.push(region);
+        self.manifest.regions.push(region);
         self.initialize(entropy).inspect_err(|_| {
-            self.record.regions.pop();
+            self.manifest.regions.pop();
         })
     }
 
@@ -109,7 +109,7 @@ impl DataDir {
     }
 
     pub(super) fn check_not_removed(&self, name: &Region) -> Result<(), DataError> {
-        if self.record.removed_regions.contains(name) {
+        if self.manifest.removed_regions.contains(name) {
             Err(DataError::RegionRemoved { region: name.clone() })
         } else {
             Ok(())
@@ -119,14 +119,14 @@ impl DataDir {
     /// Records that a Region was removed, in a directory that this process has locked. The Region's files are kept.
     pub fn remove_region(&mut self, name: &Region) -> Result<(), DataError> {
         self.commit(|data_dir| {
-            data_dir.record.remove_region(name);
+            data_dir.manifest.remove_region(name);
             Ok(())
         })
     }
 
     /// Records that a Region was removed, in a directory that no supervisor has locked.
     pub fn record_region_removed(root: &Path, name: &Region) -> Result<Self, DataError> {
-        Self::update_record(root, |data_dir| data_dir.remove_region(name))
+        Self::update_manifest(root, |data_dir| data_dir.remove_region(name))
     }
 
     /// Returns whether a Region has been added but not yet bootstrapped.
@@ -143,7 +143,7 @@ impl DataDir {
             self.remove_data(&NodeName { region: name.clone(), id: node.id })?;
         }
         // After a crash at this point, the next start bootstraps the Region after all, because its secrets still exist.
-        self.record.regions.retain(|region| region.name != *name);
+        self.manifest.regions.retain(|region| region.name != *name);
         self.save()?;
 
         // With `--data .`, the user may have files of their own in a directory that is named after the Region.

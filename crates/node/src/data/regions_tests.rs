@@ -14,7 +14,7 @@ fn claim_strictly(root: &Path, topology: &Topology) -> Result<DataDir, DataError
 }
 
 fn names(data_dir: &DataDir) -> Vec<&str> {
-    let regions = data_dir.record().regions.iter();
+    let regions = data_dir.manifest().regions.iter();
     regions.map(|region| region.name.as_str()).collect()
 }
 
@@ -76,7 +76,7 @@ fn adding_a_region_can_be_undone_before_bootstrap() {
     let requested = topology(&["us-east-1"], 1);
     let mut data_dir = claim(root.path(), &requested).unwrap();
     data_dir.record_bootstrapped().unwrap();
-    let before = data_dir.record().clone();
+    let before = data_dir.manifest().clone();
     let new = region("us-west-2");
     data_dir.add_region(&new, vec![1], &CountingEntropy).unwrap();
     let node: NodeName = "us-west-2/1".parse().unwrap();
@@ -88,7 +88,7 @@ fn adding_a_region_can_be_undone_before_bootstrap() {
     assert_has_domain_key(&data_dir, &new);
     assert!(data_dir.is_joining(&new) && data_dir.admin_token_file(&node).exists());
     data_dir.undo_add_region(&new).unwrap();
-    assert_eq!(*data_dir.record(), before);
+    assert_eq!(*data_dir.manifest(), before);
     assert!(!root.path().join("us-west-2").exists());
 }
 

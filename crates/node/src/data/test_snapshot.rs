@@ -52,7 +52,7 @@ impl DataDir {
             Ok((path, Zeroizing::new(bytes)))
         };
         Ok(DataSnapshot {
-            regions: self.record.regions.clone(),
+            regions: self.manifest.regions.clone(),
             locks: self.locks(),
             files: self.data_files().into_iter().map(read).collect::<Result<_, DataError>>()?,
         })
@@ -74,7 +74,7 @@ impl DataDir {
 
         // A Region that the snapshot lacks gets a new, unlocked key.
         let is_saved = |region: &ManifestRegion| snapshot.regions.iter().any(|saved| saved.name == region.name);
-        let generates_key = !self.record.regions.iter().all(is_saved);
+        let generates_key = !self.manifest.regions.iter().all(is_saved);
         match locks.into_keys().find(|region| generates_key || !snapshot.locks.contains_key(region)) {
             Some(locked) => Err(DataError::KeysLocked { locked, operation: "restoring this snapshot".to_owned() }),
             None => Ok(()),
@@ -82,7 +82,7 @@ impl DataDir {
     }
 
     fn locks(&self) -> Locks {
-        let regions = self.record.regions.iter().map(|region| &region.name);
+        let regions = self.manifest.regions.iter().map(|region| &region.name);
         let locked = regions.filter(|region| self.has_locked_keys(region) == Some(true));
         let lock_of = |region: &Region| KeyFileListing::read(&self.domain_key_file(region))?.lock;
         locked.map(|region| (region.clone(), lock_of(region))).collect()
@@ -96,7 +96,7 @@ impl DataDir {
         self.begin_reset()?;
         self.remove_keys_and_history()?;
         self.restore_key_stores(snapshot)?;
-        // Write the snapshot's files, and restore the Regions' entries in the cluster record.
+        // Write the snapshot's files, and restore the Regions' entries in the manifest.
         for (path, bytes) in &snapshot.files {
             write(path, bytes).map_err(io_at(path))?;
         }
@@ -134,7 +134,7 @@ impl DataDir {
 
     /// Reads the domain key and the Region key of every Region.
     pub fn key_file_contents(&self) -> KeyFileContents {
-        let regions = self.record.regions.iter().map(|region| &region.name);
+        let regions = self.manifest.regions.iter().map(|region| &region.name);
         let paths = regions.flat_map(|name| [self.domain_key_file(name), self.region_key_file(name)]);
         let paths = paths.chain([self.root.join("domain-key.rotating")]);
         KeyFileContents(paths.map(|path| fs::read(path).ok().map(Zeroizing::new)).collect())
@@ -142,7 +142,7 @@ impl DataDir {
 
     /// Returns the files that hold the cluster's state.
     fn data_files(&self) -> Vec<PathBuf> {
-        let regions = self.record.regions.iter();
+        let regions = self.manifest.regions.iter();
         let region_entries = regions.flat_map(|region| directory_entries(&self.root.join(region.name.as_str())));
         let markers = self.nodes().into_iter().map(|node| self.store_marker_file(&node));
         let individual_files = region_entries.chain(markers).chain([self.root.join("domain-key.rotating")]);

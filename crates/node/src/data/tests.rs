@@ -1,7 +1,7 @@
 //! Tests of the data directory.
 //!
-//! To *claim* a directory is to lock it and prepare it for a start. The *record* is the contents of `cluster.json`, and
-//! a *pinned* key is a Region's public key in that record.
+//! To *claim* a directory is to lock it and prepare it for a start. The *manifest* is `cluster.json`, and
+//! a *pinned* key is a Region's public key in that manifest.
 
 use std::assert_matches;
 use std::net::Ipv4Addr;
@@ -56,12 +56,12 @@ fn ports_are_remembered() {
     let root = tempfile::tempdir().unwrap();
     let requested = topology(&["us-east-1", "eu-west-1"], 3);
     let first = claim(root.path(), &requested).unwrap();
-    let record = first.record().clone();
+    let manifest = first.manifest().clone();
     drop(first);
     let second = DataDir::claim(root.path(), &requested, UnlistedRegions::Run, &OtherEntropy).unwrap();
-    assert_eq!(*second.record(), record);
+    assert_eq!(*second.manifest(), manifest);
     let mut ports: Vec<_> =
-        record.regions.iter().flat_map(|r| &r.nodes).flat_map(|n| [n.api, n.peer, n.admin]).collect();
+        manifest.regions.iter().flat_map(|r| &r.nodes).flat_map(|n| [n.api, n.peer, n.admin]).collect();
     ports.sort_unstable();
     ports.dedup();
     assert_eq!(ports.len(), 18, "six nodes need three distinct ports each");
@@ -90,8 +90,8 @@ fn added_nodes_get_the_next_unused_address() {
         if node.id > 1 {
             data_dir.add_node(&node, &CountingEntropy).unwrap();
         }
-        let record = data_dir.node(&node).unwrap();
-        assert_eq!(record.address.to_string(), expected, "{node}");
+        let entry = data_dir.node(&node).unwrap();
+        assert_eq!(entry.address.to_string(), expected, "{node}");
     }
     let text = std::fs::read_to_string(root.path().join("cluster.json")).unwrap();
     assert_eq!(text.matches("\"address\"").count(), 4, "{text}");
@@ -144,7 +144,7 @@ fn a_failed_start_has_no_lasting_effect() {
     drop(claim(&root, &requested).unwrap());
     let other = topology(&["eu-west-1", "us-east-1"], 1);
     let data_dir = claim(&root, &other).unwrap();
-    assert_eq!(data_dir.record().describe(), "eu-west-1 (node 1) and us-east-1 (node 1)");
+    assert_eq!(data_dir.manifest().describe(), "eu-west-1 (node 1) and us-east-1 (node 1)");
     drop(data_dir);
     // A directory that was not empty is kept.
     std::fs::write(root.join("note"), "").unwrap();
@@ -205,7 +205,7 @@ fn a_node_id_is_never_used_twice() {
     assert!(text.contains("add us-east-1/5 instead"), "{text}");
     let five: NodeName = "us-east-1/5".parse().unwrap();
     data_dir.add_node(&five, &CountingEntropy).unwrap();
-    let now = data_dir.record().describe_current();
+    let now = data_dir.manifest().describe_current();
     assert_eq!(now, "us-east-1 (nodes 1, 2, 3, 5)");
     drop(data_dir);
     // The original topology still matches after nodes have been added and removed.
@@ -217,12 +217,12 @@ fn a_node_id_is_never_used_twice() {
 fn a_node_that_never_joined_leaves_nothing() {
     let root = tempfile::tempdir().unwrap();
     let mut data_dir = claim(root.path(), &topology(&["us-east-1"], 3)).unwrap();
-    let before = data_dir.record().clone();
+    let before = data_dir.manifest().clone();
     let four: NodeName = "us-east-1/4".parse().unwrap();
     data_dir.add_node(&four, &CountingEntropy).unwrap();
     data_dir.prepare_node(&four, &CountingEntropy).unwrap();
     data_dir.undo_add_node(&four).unwrap();
-    assert_eq!(*data_dir.record(), before);
+    assert_eq!(*data_dir.manifest(), before);
     assert!(!data_dir.node_dir(&four).exists());
     data_dir.check_unused(&four).unwrap();
 }
@@ -320,24 +320,24 @@ pub(super) fn used_data_dir(root: &Path, requested: &Topology) -> (DataDir, Vec<
 
 /// Catches a new cluster that is created over the data of a cluster whose `cluster.json` was lost.
 #[test]
-fn data_without_a_record_is_left_alone() {
+fn data_without_a_manifest_is_left_alone() {
     let root = tempfile::tempdir().unwrap();
     let requested = topology(&["us-east-1", "eu-west-1"], 3);
     drop(used_data_dir(root.path(), &requested));
     std::fs::remove_file(root.path().join("lock")).unwrap();
-    let record = std::fs::read(root.path().join("cluster.json")).unwrap();
-    // The spare copy replaces a missing or corrupt record.
+    let manifest = std::fs::read(root.path().join("cluster.json")).unwrap();
+    // The spare copy replaces a missing or corrupt manifest.
     for text in [None, Some("{")] {
         std::fs::remove_file(root.path().join("cluster.json")).unwrap();
         if let Some(text) = text {
             std::fs::write(root.path().join("cluster.json"), text).unwrap();
         }
         drop(claim(root.path(), &requested).unwrap());
-        assert_eq!(std::fs::read(root.path().join("cluster.json")).unwrap(), record);
+        assert_eq!(std::fs::read(root.path().join("cluster.json")).unwrap(), manifest);
     }
     // Without the spare copy, the directory is rejected and stays unchanged.
     std::fs::remove_file(root.path().join("lock")).unwrap();
-    for name in ["cluster.json", SPARE_RECORD_FILE] {
+    for name in ["cluster.json", SPARE_MANIFEST_FILE] {
         std::fs::remove_file(root.path().join(name)).unwrap();
     }
     let before = files_below(root.path());
@@ -349,21 +349,21 @@ fn data_without_a_record_is_left_alone() {
         assert!(message.contains("restore") && message.contains("node-1"), "{message}");
     }
     assert_eq!(files_below(root.path()), before);
-    std::fs::write(root.path().join("cluster.json"), record).unwrap();
+    std::fs::write(root.path().join("cluster.json"), manifest).unwrap();
     assert!(claim(root.path(), &requested).is_ok());
 }
 
-/// Catches a reset or restore that failed before it began, but erases the data once the record is saved again.
+/// Catches a reset or restore that failed before it began, but erases the data once the manifest is saved again.
 #[test]
 fn a_reset_that_cannot_be_recorded_changes_nothing() {
     let root = tempfile::tempdir().unwrap();
     let (mut data_dir, _) = used_data_dir(root.path(), &topology(&["us-east-1"], 1));
-    let before = data_dir.record().clone();
-    let record = root.path().join("cluster.json");
-    std::fs::remove_file(&record).unwrap();
-    std::fs::create_dir(&record).unwrap();
+    let before = data_dir.manifest().clone();
+    let manifest = root.path().join("cluster.json");
+    std::fs::remove_file(&manifest).unwrap();
+    std::fs::create_dir(&manifest).unwrap();
     data_dir.reset(&CountingEntropy).unwrap_err();
-    assert_eq!(*data_dir.record(), before);
+    assert_eq!(*data_dir.manifest(), before);
 }
 
 /// Catches an interrupted reset that leaves a Region without a domain key, or leaves any old data. Also catches a node
@@ -380,7 +380,7 @@ fn an_interrupted_reset_is_finished_by_the_next_start() {
         );
         let root = tempfile::tempdir().unwrap();
         let (mut data_dir, paths) = used_data_dir(root.path(), &requested);
-        let before = data_dir.record().clone();
+        let before = data_dir.manifest().clone();
         let old_key = std::fs::read(data_dir.domain_key_file(&before.regions[0].name)).unwrap();
         // Perform the reset manually, up to the point of interruption.
         data_dir.begin_reset().unwrap();
@@ -407,7 +407,7 @@ fn an_interrupted_reset_is_finished_by_the_next_start() {
             region.bootstrapped = false;
             region.nodes.iter_mut().for_each(|node| node.started = false);
         }
-        assert_eq!(*data_dir.record(), expected, "{case}");
+        assert_eq!(*data_dir.manifest(), expected, "{case}");
         for node in data_dir.nodes() {
             assert!(!data_dir.store(&node).exists(), "{case}: {node} has old data");
             assert!(!data_dir.has_lost_data(&node), "{case}: {node} would not start");
@@ -444,11 +444,11 @@ fn region_keys_are_pinned() {
     assert!(!path.exists(), "a lost Region key was regenerated");
     drop(data_dir);
 
-    // Simulate a record that predates Region keys.
-    let record = root.path().join("cluster.json");
-    let text = std::fs::read_to_string(&record).unwrap();
+    // Simulate a manifest that predates Region keys.
+    let manifest = root.path().join("cluster.json");
+    let text = std::fs::read_to_string(&manifest).unwrap();
     let old = text.lines().filter(|line| !line.contains("public_key"));
-    std::fs::write(&record, old.collect::<Vec<_>>().join("\n")).unwrap();
+    std::fs::write(&manifest, old.collect::<Vec<_>>().join("\n")).unwrap();
     let data_dir = claim(root.path(), &requested).unwrap();
     assert!(path.exists());
     assert_eq!(data_dir.pinned_keys(&here).unwrap().len(), 2);
@@ -501,7 +501,7 @@ fn a_cancelled_copy_leaves_nothing() {
 /// Catches a missing, corrupt or outdated `cluster.json` that the running process does not rewrite. Also catches an
 /// error that advises deleting the nodes' data because the file cannot be read.
 #[test]
-fn a_lost_record_is_rewritten() {
+fn a_lost_manifest_is_rewritten() {
     let root = tempfile::tempdir().unwrap();
     let requested = topology(&["us-east-1"], 3);
     let mut data_dir = claim(root.path(), &requested).unwrap();
@@ -509,24 +509,24 @@ fn a_lost_record_is_rewritten() {
     let older = std::fs::read(&file).unwrap();
     let node = "us-east-1/3".parse().unwrap();
     data_dir.remove_node(&node).unwrap();
-    assert!(!data_dir.ensure_record_saved().unwrap());
+    assert!(!data_dir.ensure_manifest_saved().unwrap());
     let newest = std::fs::read(&file).unwrap();
     std::fs::remove_file(&file).unwrap();
-    assert!(data_dir.ensure_record_saved().unwrap());
+    assert!(data_dir.ensure_manifest_saved().unwrap());
     for other in [&older[..], b"damaged"] {
         std::fs::write(&file, other).unwrap();
-        assert!(data_dir.ensure_record_saved().unwrap());
+        assert!(data_dir.ensure_manifest_saved().unwrap());
         assert_eq!(std::fs::read(&file).unwrap(), newest);
     }
     drop(data_dir);
-    // With no running process and no spare copy, a corrupt record is an error.
-    std::fs::remove_file(root.path().join(SPARE_RECORD_FILE)).unwrap();
+    // With no running process and no spare copy, a corrupt manifest is an error.
+    std::fs::remove_file(root.path().join(SPARE_MANIFEST_FILE)).unwrap();
     std::fs::write(&file, "damaged").unwrap();
     let message = claim(root.path(), &requested).unwrap_err().to_string();
     let has_safe_advice = message.contains("cluster.original.json") && !message.contains("remove");
     assert!(has_safe_advice, "{message}");
 
-    // An older record does not bring back a removed node.
+    // An older manifest does not bring back a removed node.
     std::fs::write(&file, &older).unwrap();
     let data_dir = claim(root.path(), &requested).unwrap();
     assert!(data_dir.node(&node).is_none());
@@ -592,17 +592,17 @@ fn a_locked_cluster_gets_no_unlocked_key() {
 
 /// Catches a read that restores `cluster.json`. In a directory that is being deleted, the deletion then fails.
 #[test]
-fn a_read_uses_the_spare_record_without_writing() {
+fn a_read_uses_the_spare_manifest_without_writing() {
     let root = tempfile::tempdir().unwrap();
     let node = "us-east-1/1".parse().unwrap();
     let data_dir = claim(root.path(), &topology(&["us-east-1"], 1)).unwrap();
     std::fs::write(data_dir.store_marker_file(&node), "").unwrap();
-    let record = data_dir.record().clone();
+    let manifest = data_dir.manifest().clone();
     drop(data_dir);
-    std::fs::remove_file(root.path().join(RECORD_FILE)).unwrap();
+    std::fs::remove_file(root.path().join(MANIFEST_FILE)).unwrap();
 
     let before = files_below(root.path());
-    assert_eq!(*DataDir::read(root.path()).unwrap().record(), record);
+    assert_eq!(*DataDir::read(root.path()).unwrap().manifest(), manifest);
     assert_eq!(files_below(root.path()), before);
 }
 
@@ -675,5 +675,5 @@ fn an_interrupted_restore_keeps_the_lock() {
     drop(data_dir);
 
     let data_dir = claim(root.path(), &topology).unwrap();
-    assert!(!data_dir.record().resetting && data_dir.key_file_contents() == files);
+    assert!(!data_dir.manifest().resetting && data_dir.key_file_contents() == files);
 }

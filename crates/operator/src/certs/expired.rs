@@ -25,7 +25,7 @@ impl ClusterCerts {
         days: Option<u64>,
     ) -> Result<(), Failure> {
         // On one host, the rotation reaches every node.
-        if !self.data_dir.record().is_multi_host() {
+        if !self.data_dir.manifest().is_multi_host() {
             return Ok(());
         }
 
@@ -74,7 +74,7 @@ impl ClusterCerts {
     pub(super) fn expired_error(&self, nodes: Vec<NodeName>) -> CertsError {
         let mut by_host = BTreeMap::<String, Vec<String>>::new();
         for node in &nodes {
-            let host = self.data_dir.node(node).map(|record| record.address.to_string());
+            let host = self.data_dir.node(node).map(|entry| entry.address.to_string());
             by_host.entry(host.unwrap_or_default()).or_default().push(node.to_string());
         }
 

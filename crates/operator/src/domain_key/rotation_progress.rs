@@ -35,7 +35,7 @@ pub(super) struct RotationProgress {
 }
 
 impl RotationProgress {
-    /// Loads the progress of an earlier run. Returns an empty record if the file is missing, unreadable or expired.
+    /// Loads the progress of an earlier run. Returns no progress if the file is missing, unreadable or expired.
     pub(super) fn load(data_dir: &Path, now: UnixMillis) -> Self {
         let file = data_dir.join("domain-key.rotating");
         let saved = std::fs::read(&file).ok();
@@ -84,7 +84,7 @@ impl RotationProgress {
 
     /// Writes the file. A failure is only logged, because at worst a rerun rotates a Region once more.
     fn save(&self) {
-        let text = serde_json::to_vec(self).expect("the progress record always serializes to JSON");
+        let text = serde_json::to_vec(self).expect("the progress always serializes to JSON");
         if let Err(error) = files::replace(&self.file, &text) {
             tracing::debug!(%error, "cannot record the progress of a domain key rotation");
         }

@@ -31,7 +31,7 @@ enum NodeReport {
 /// can name it. Fails if the nodes' data on this host could, but cannot be read.
 pub(super) async fn find(data_dir: &DataDir, region: &Region) -> Result<Option<u32>, Failure> {
     // On one host, all nodes share the key files, whose marker names the active version.
-    let has_shared_files = !data_dir.record().is_multi_host();
+    let has_shared_files = !data_dir.manifest().is_multi_host();
     let (cause, mut version) = match query_nodes(data_dir, region).await {
         NodeReport::Confirmed(version) => return Ok(Some(version)),
         NodeReport::NotRunning { .. } if has_shared_files => return Ok(None),

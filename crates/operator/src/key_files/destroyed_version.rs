@@ -38,13 +38,13 @@ impl DestroyedVersion<'_> {
         }
 
         // A silent host may have a copy if it runs a node of the Region, or once did.
-        let record = data_dir.region(self.region);
+        let entry = data_dir.region(self.region);
         let may_have_copy = |address: &str| {
-            record.is_none_or(|record| {
-                !record.removed.is_empty() || record.nodes.iter().any(|node| node.address.to_string() == address)
+            entry.is_none_or(|entry| {
+                !entry.removed.is_empty() || entry.nodes.iter().any(|node| node.address.to_string() == address)
             })
         };
-        let mut has_first_host = own_files.is_first_host || !data_dir.record().is_multi_host();
+        let mut has_first_host = own_files.is_first_host || !data_dir.manifest().is_multi_host();
         let mut remaining = Vec::new();
         for (address, files) in &other_hosts.0 {
             has_first_host |= files.as_ref().is_some_and(|files| files.is_first_host);
@@ -70,8 +70,8 @@ impl DestroyedVersion<'_> {
     pub(crate) fn describe_removed_nodes(&self, directory: &Path) -> Result<String, Failure> {
         let data_dir = DataDir::read(directory)?;
         let (region, version) = (self.region, self.version);
-        let removed = data_dir.region(region).map_or_default(|record| record.removed.clone());
-        if removed.is_empty() || !data_dir.record().is_multi_host() {
+        let removed = data_dir.region(region).map_or_default(|entry| entry.removed.clone());
+        if removed.is_empty() || !data_dir.manifest().is_multi_host() {
             return Ok(String::new());
         }
 

@@ -11,7 +11,7 @@ use keyrum_types::Region;
 
 /// Returns " on this host" for a multi-host cluster, and otherwise an empty string, for use in messages.
 pub(super) fn host_qualifier(data_dir: &DataDir) -> &'static str {
-    if data_dir.record().is_multi_host() { " on this host" } else { "" }
+    if data_dir.manifest().is_multi_host() { " on this host" } else { "" }
 }
 
 /// Prints the other hosts that have key files of `region`, or of any Region if it is `None`.
@@ -20,9 +20,9 @@ pub(super) fn print_other_hosts(data_dir: &DataDir, region: Option<&Region>) -> 
     for node in data_dir.nodes() {
         if !data_dir.is_own(&node)
             && region.is_none_or(|region| *region == node.region)
-            && let Some(record) = data_dir.node(&node)
+            && let Some(entry) = data_dir.node(&node)
         {
-            hosts.entry(record.address.to_string()).or_default().push(node);
+            hosts.entry(entry.address.to_string()).or_default().push(node);
         }
     }
     hosts.iter().try_for_each(|(host, nodes)| {
@@ -32,7 +32,7 @@ pub(super) fn print_other_hosts(data_dir: &DataDir, region: Option<&Region>) -> 
         ))
     })?;
 
-    if data_dir.record().is_multi_host() && !certs::can_sign(&data_dir.certs()) {
+    if data_dir.manifest().is_multi_host() && !certs::can_sign(&data_dir.certs()) {
         output::print(
             "the first host (which keeps the key files of every Region, even without a node): not changed; run the same \
              command on that host, once\n",

@@ -99,7 +99,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     let discarded = loss.check(&world).await?;
 
     // All checks have passed. Rewrite the survivor's membership, and record the removal of the other nodes.
-    let record = data_dir.node(node).expect("`has_data` confirmed that the data directory records the node");
+    let entry = data_dir.node(node).expect("`has_data` confirmed that the data directory records the node");
     let other_regions: BTreeSet<_> = data_dir.remote_regions(&node.region).into_keys().collect();
     let reconcile_hint = if other_regions.is_empty() {
         String::new()
@@ -110,7 +110,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
             node.region
         )
     };
-    force_single_member(&store, node.id, &record.peer_address(), other_regions)?;
+    force_single_member(&store, node.id, &entry.peer_address(), other_regions)?;
     drop(store);
     for other in &discarded {
         DataDir::record_node_removed(&root, other)?;
@@ -195,7 +195,7 @@ impl QuorumLoss<'_> {
 
         // No node that is not lost may have a more recent log. On one host, a new node without data never had a log.
         let may_have_log =
-            |other| other_voters.contains(other) || data_dir.record().is_multi_host() || has_data(data_dir, other);
+            |other| other_voters.contains(other) || data_dir.manifest().is_multi_host() || has_data(data_dir, other);
         for other in discarded.iter().filter(|other| !lost.contains(other)) {
             match logs.get(other) {
                 Some(log) => self.check_not_newer(other, log)?,
@@ -260,7 +260,7 @@ pub(crate) fn open_store(data_dir: &DataDir, node: &NodeName) -> Result<Store, F
         StoreError::Locked { .. } => ForceQuorumError::NodeRunning { node: node.clone() }.into(),
         other => Failure::from(other),
     })?;
-    let cluster_id = &data_dir.record().cluster_id;
+    let cluster_id = &data_dir.manifest().cluster_id;
     check_owner(&store, &node.region, node.id, cluster_id)?;
     Ok(store)
 }

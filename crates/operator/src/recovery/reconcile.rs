@@ -39,7 +39,7 @@ pub async fn run(directory: PathBuf, region: &Region) -> Result<(), Failure> {
             Err(cause) => failures.push(not_resumed_error(region, &other, &cause)),
         }
     }
-    let removed = DataDir::read(cluster.directory())?.record().removed_regions.clone();
+    let removed = DataDir::read(cluster.directory())?.manifest().removed_regions.clone();
     reconciler.removed.extend(removed);
     failures.extend(reconcile(reconciler, region, &cluster.order).await?);
     output::print(

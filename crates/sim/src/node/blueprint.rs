@@ -14,7 +14,7 @@ use keyrum_audit::AuditTarget;
 use keyrum_consensus::{GroupConfig, ReadMode};
 use keyrum_crypto::{RegionKey, RegionPublicKey};
 use keyrum_endpoint::EndpointSettings;
-use keyrum_node::assembly::{Blueprint, NodeError, StartRecord, Storage, attestation_roots};
+use keyrum_node::assembly::{Blueprint, NodeError, StartCounter, Storage, attestation_roots};
 use keyrum_peers::{Links, NodeName, ProcessDiskScheduler};
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::AcceptedCredentials;
@@ -33,7 +33,7 @@ use crate::{ADMIN_PORT, API_PORT, PEER_PORT, cluster};
 #[derive(Default)]
 pub(crate) struct LastStart(AtomicU64);
 
-impl StartRecord for LastStart {
+impl StartCounter for LastStart {
     /// Does nothing. Only the code that inspects a real node's data directory reads this marker.
     fn record_store_exists(&self) -> Result<(), NodeError> {
         Ok(())
@@ -78,7 +78,7 @@ impl Machine {
             store: self.cluster.tuning.store_config(),
             restored_state: None,
             founder_marker: None,
-            start_record: self.last_start.borrow().clone(),
+            start_counter: self.last_start.borrow().clone(),
             is_only_node: self.cluster.inventory.nodes_in(self.location.region).len() == 1,
             keyring: self.stored_keyring(),
             // No such file exists. The name appears only in error messages.

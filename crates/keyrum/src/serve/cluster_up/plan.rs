@@ -51,7 +51,7 @@ impl Plan {
         // The cluster also runs the Regions that were added later.
         let data = selection::data_dir_to_start(args.data.as_deref(), &topology);
         if let Ok(data_dir) = DataDir::read(&data) {
-            let recorded = data_dir.record().regions.iter();
+            let recorded = data_dir.manifest().regions.iter();
             add_missing(&mut deployment.regions, recorded.map(|region| region.name.clone()));
         }
         let contents = InitialContents::read_for_any_region(&deployment, Some(data), args.seed_options.clone())?;

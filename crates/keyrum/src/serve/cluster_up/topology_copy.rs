@@ -34,7 +34,7 @@ pub(super) fn check(data: &Path, args: &cli::Up, topology: &Topology, text: &str
             return Ok(());
         }
         "write the flags' settings into that file, or move it out of the data directory"
-    } else if copy.exists() && !DataDir::has_record(data) && !Topology::read_text(&copy).is_ok_and(is_own) {
+    } else if copy.exists() && !DataDir::has_manifest(data) && !Topology::read_text(&copy).is_ok_and(is_own) {
         "move that file, or choose another directory with --data"
     } else {
         return Ok(());

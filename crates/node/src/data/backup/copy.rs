@@ -30,7 +30,7 @@ use crate::files;
 
 /// The file in which a copy keeps the original's `cluster.json`, in case the original loses that file. The copy's own
 /// `cluster.json` has a different cluster ID.
-pub(crate) const ORIGINAL_RECORD: &str = "cluster.original.json";
+pub(crate) const ORIGINAL_MANIFEST: &str = "cluster.original.json";
 
 /// A copy in progress. It is written to a staging directory, which is renamed once the copy is complete.
 pub struct PendingCopy {
@@ -67,11 +67,11 @@ impl DataDir {
         Ok((data_dir, store_locks))
     }
 
-    /// Returns an unlocked `DataDir` at `root` with this cluster's record.
+    /// Returns an unlocked `DataDir` at `root` with this cluster's manifest.
     fn with_root(&self, root: &Path) -> Self {
         Self {
             root: root.to_owned(),
-            record: self.record.clone(),
+            manifest: self.manifest.clone(),
             is_new: false,
             initial_contents: InitialContents::NotEmpty,
             ports: PortAllocator::default(),
@@ -98,15 +98,15 @@ impl DataDir {
     /// Prepares a copy to the directory `to`, which must not exist.
     pub fn begin_copy(&self, to: &Path, entropy: &dyn Entropy, cancel: CancelFlag) -> Result<PendingCopy, DataError> {
         let to = self.check_copy_destination(to)?;
-        if self.record.is_multi_host() {
+        if self.manifest.is_multi_host() {
             return Err(DataError::DataOnOtherHosts { dir: self.root.clone() });
         }
-        if self.record.resetting {
+        if self.manifest.resetting {
             return Err(DataError::Resetting { dir: self.root.clone() });
         }
 
         // A copy is useless without each Region's key files and the data of a majority of its nodes.
-        for region in &self.record.regions {
+        for region in &self.manifest.regions {
             self.check_key_files_complete(&region.name)?;
             let missing = self.nodes_with_lost_data(&region.name);
             let nodes = region.nodes.len();
@@ -123,7 +123,7 @@ impl DataDir {
         let mut copy = self.with_root(&staging);
         let mut random = [0; 16];
         entropy.fill(&mut random);
-        copy.record.cluster_id = hex(&random);
+        copy.manifest.cluster_id = hex(&random);
         Ok(PendingCopy { from: self.with_root(&self.root), copy, to, cancel })
     }
 }
@@ -133,7 +133,7 @@ impl PendingCopy {
     pub fn copy_files(&self) -> Result<(), DataError> {
         let (from, to) = (&self.from, &self.copy);
         // Copy the files directly in each Region's directory, such as its key files.
-        for region in &from.record.regions {
+        for region in &from.manifest.regions {
             let [from, to] = [from, to].map(|data_dir| data_dir.root.join(region.name.as_str()));
             create_directory(&to)?;
             for entry in fs::read_dir(&from).map_err(not_copied(&from))? {
@@ -173,9 +173,9 @@ impl PendingCopy {
             }
         }
 
-        // Write the record from memory, because the original's file may be missing.
-        let original = to.root.join(ORIGINAL_RECORD);
-        files::replace(&original, &from.record.render()).map_err(not_copied(&original))
+        // Write the manifest from memory, because the original's file may be missing.
+        let original = to.root.join(ORIGINAL_MANIFEST);
+        files::replace(&original, &from.manifest.render()).map_err(not_copied(&original))
     }
 
     /// Fails if the copy has been cancelled.
@@ -206,7 +206,7 @@ impl PendingCopy {
     pub fn finish(&self) -> Result<Vec<String>, DataError> {
         sync_all(&self.copy.root)?;
         let mut warnings = Vec::new();
-        for region in &self.copy.record.regions {
+        for region in &self.copy.manifest.regions {
             for node in self.copy.nodes_with_lost_data(&region.name) {
                 warnings.push(format!(
                     "{node}: the node's data is missing, in the original and in the copy: run `keyrum cluster remove \
@@ -252,14 +252,14 @@ impl PendingCopy {
         let recursive = self.from.recursive_directories();
         let mut unexpected = disposable::unexpected_entries(&self.from.root, &self.copy.root, &recursive);
         // The data of removed nodes and Regions is omitted on purpose, because it must never be started again.
-        for region in &self.from.record.regions {
+        for region in &self.from.manifest.regions {
             for &id in &region.removed {
                 let region = region.name.clone();
                 let removed = self.from.node_dir(&NodeName { region, id });
                 unexpected.retain(|path| *path != removed);
             }
         }
-        for region in &self.from.record.removed_regions {
+        for region in &self.from.manifest.removed_regions {
             unexpected.retain(|path| *path != self.from.root.join(region.as_str()));
         }
 
@@ -279,7 +279,7 @@ impl PendingCopy {
         let path = self.copy.store(node);
         let store = Store::open(RealDisk::shared(), &path, StoreConfig::default());
         let store = store.map_err(|error| error.to_string())?;
-        let [from, to] = [&self.from, &self.copy].map(|data_dir| &*data_dir.record.cluster_id);
+        let [from, to] = [&self.from, &self.copy].map(|data_dir| &*data_dir.manifest.cluster_id);
         let moved = move_to_cluster(&store, &node.region, node.id, from, to);
         store.close();
         moved.map_err(|error| error.to_string())

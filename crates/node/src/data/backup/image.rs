@@ -3,7 +3,7 @@
 //!
 //! An image is read from a running cluster, a data directory or a backup file, and written to a backup file or a new
 //! data directory. It has the Regions' states but not their event history. A *partial* image omits a Region, or has a
-//! Region's state from a minority of its nodes. A backup file is an archive of frames: a JSON manifest, the
+//! Region's state from a minority of its nodes. A backup file is an archive of frames: a JSON header, the
 //! [`FileList`], and the chunks of each Region's state.
 
 use std::collections::BTreeMap;
@@ -21,10 +21,10 @@ use keyrum_types::{LogIndex, NodeId, Region};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::copy::{CancelFlag, ORIGINAL_RECORD, not_copied, staging_path};
+use super::copy::{CancelFlag, ORIGINAL_MANIFEST, not_copied, staging_path};
 use super::secret_files::ORIGINAL_AUTHORITY;
 use crate::data::file_list::FileList;
-use crate::data::record::{ClusterManifest, ManifestRegion};
+use crate::data::manifest::{ClusterManifest, ManifestRegion};
 use crate::data::{DataDir, DataError};
 use crate::files;
 
@@ -38,7 +38,7 @@ pub type LogEnd = (Option<(u64, NodeId)>, Option<LogIndex>);
 /// A backup of a cluster, in memory.
 pub struct ClusterImage {
     /// The Regions and nodes of the original cluster.
-    pub record: ClusterManifest,
+    pub manifest: ClusterManifest,
     /// The key files, the CA, the topology and the mock key stores.
     pub files: FileList,
     /// The state of each Region.
@@ -47,8 +47,9 @@ pub struct ClusterImage {
 
 /// The first frame of a backup file.
 #[derive(Serialize, Deserialize)]
-struct Manifest {
-    record: ClusterManifest,
+struct Header {
+    #[serde(rename = "record")]
+    manifest: ClusterManifest,
     /// Each state with the number of its chunks, in the order of the frames.
     states: Vec<(Region, StateSummary, usize)>,
 }
@@ -93,14 +94,14 @@ impl BackupFile {
 impl ClusterImage {
     /// Decodes an image from the frames of a backup file. Returns `None` if a frame is missing or cannot be parsed.
     fn from_frames(mut frames: std::vec::IntoIter<Vec<u8>>) -> Option<Self> {
-        let manifest: Manifest = serde_json::from_slice(&frames.next()?).ok()?;
+        let header: Header = serde_json::from_slice(&frames.next()?).ok()?;
         let files = FileList::decode(&Zeroizing::new(frames.next()?))?;
         let read_state = |(region, summary, count): (Region, StateSummary, usize)| {
             let chunks: Vec<_> = frames.by_ref().take(count).collect();
             (chunks.len() == count).then_some((region, StateImage { summary, chunks }))
         };
-        let states = manifest.states.into_iter().map(read_state).collect::<Option<_>>()?;
-        Some(Self { record: manifest.record, files, states })
+        let states = header.states.into_iter().map(read_state).collect::<Option<_>>()?;
+        Some(Self { manifest: header.manifest, files, states })
     }
 
     /// Records a *gap*, a one-line description of something that this backup lacks. This marks the backup as partial.
@@ -125,7 +126,7 @@ impl ClusterImage {
     /// Records that a Region may have lost log entries. After a restore, the Region then compares its state with the
     /// other Regions before it sends them any message.
     pub fn record_log_loss(&mut self, region: &Region) -> Result<(), String> {
-        let others = self.record.regions.iter().map(|other| other.name.clone()).collect();
+        let others = self.manifest.regions.iter().map(|other| other.name.clone()).collect();
         if let Some(state) = self.states.get_mut(region) {
             *state = state.with_log_loss(region, others)?;
         }
@@ -134,7 +135,7 @@ impl ClusterImage {
 
     /// Omits a Region from this partial backup. In a restored cluster, the Region counts as removed.
     pub fn omit_region(&mut self, region: &Region, cause: &str) {
-        self.record.remove_region(region);
+        self.manifest.remove_region(region);
         self.states.remove(region);
         self.add_gap(&format!(
             "{region} is omitted ({cause}); after a restore, run `keyrum cluster remove-region {region} --lost`"
@@ -159,7 +160,7 @@ impl ClusterImage {
 
     /// Returns a human-readable list of the Regions, each with its number of keys.
     pub fn describe(&self) -> String {
-        let regions = self.record.regions.iter().filter_map(|region| {
+        let regions = self.manifest.regions.iter().filter_map(|region| {
             let keys = self.states.get(&region.name)?.summary.keys;
             Some(format!("{} ({keys} key{})", region.name, if keys == 1 { "" } else { "s" }))
         });
@@ -169,7 +170,7 @@ impl ClusterImage {
     /// Writes a backup file atomically.
     pub fn write_file(&self, to: &Path, key: Option<ArchiveKey>, cancel: &CancelFlag) -> Result<(), DataError> {
         let staging = staging_path(to)?;
-        let written = write_archive(&staging, &self.record, &self.files, self.states.iter().collect(), key, cancel);
+        let written = write_archive(&staging, &self.manifest, &self.files, self.states.iter().collect(), key, cancel);
         let written = written.and_then(|()| files::publish(&staging, to).map_err(not_copied(to)));
         written.inspect_err(|_| drop(files::remove_all(&staging)))
     }
@@ -178,18 +179,18 @@ impl ClusterImage {
 /// Writes an archive to a new file, durably.
 pub(crate) fn write_archive(
     path: &Path,
-    record: &ClusterManifest,
+    manifest: &ClusterManifest,
     files: &FileList,
     states: Vec<(&Region, &StateImage)>,
     key: Option<ArchiveKey>,
     cancel: &CancelFlag,
 ) -> Result<(), DataError> {
     let summaries = states.iter().map(|(region, state)| ((*region).clone(), state.summary, state.chunks.len()));
-    let manifest = Manifest { record: record.clone(), states: summaries.collect() };
-    let manifest = serde_json::to_vec(&manifest).expect("a manifest can always be serialized as JSON");
+    let header = Header { manifest: manifest.clone(), states: summaries.collect() };
+    let header = serde_json::to_vec(&header).expect("a header can always be serialized as JSON");
     let files = files.encode();
     let chunks = states.iter().flat_map(|(_, state)| &state.chunks).map(Vec::as_slice);
-    let frames = [&manifest[..], &files[..]]
+    let frames = [&header[..], &files[..]]
         .into_iter()
         .chain(chunks)
         .map(|frame| if cancel.load(Ordering::Relaxed) { Err(io::Error::other("interrupted")) } else { Ok(frame) });
@@ -207,24 +208,24 @@ impl DataDir {
     /// Reads an image from a data directory whose nodes are stopped, such as a copy. A majority of each Region's nodes
     /// must be intact, unless `may_be_partial` is set.
     pub fn image(&self, may_be_partial: bool) -> Result<ClusterImage, DataError> {
-        if self.record.resetting {
+        if self.manifest.resetting {
             return Err(DataError::Resetting { dir: self.root.clone() });
         }
 
         let mut image =
-            ClusterImage { record: self.record.clone(), files: self.shared_files()?, states: BTreeMap::new() };
+            ClusterImage { manifest: self.manifest.clone(), files: self.shared_files()?, states: BTreeMap::new() };
         // A copy that has never run is a backup of its original, so the image gets the original's cluster ID and CA.
-        let original = fs::read(self.root.join(ORIGINAL_RECORD)).ok().filter(|_| self.started_here().is_empty());
+        let original = fs::read(self.root.join(ORIGINAL_MANIFEST)).ok().filter(|_| self.started_here().is_empty());
         match original.and_then(|text| serde_json::from_slice::<ClusterManifest>(&text).ok()) {
             Some(original) => {
-                image.record.cluster_id = original.cluster_id;
+                image.manifest.cluster_id = original.cluster_id;
                 let paths = self.relative_files(ORIGINAL_AUTHORITY).into_iter().chain([GAPS_FILE.into()]);
                 image.files.extend(self.read_existing(paths)?);
             }
             None => image.files.extend(self.authority_files()?),
         }
 
-        for region in &self.record.regions {
+        for region in &self.manifest.regions {
             // Use the node with the most up-to-date log. Among a majority, that log has every committed entry.
             let (intact, problem) = self.stored_logs(&region.name);
             let has_majority = self.is_quorum(&region.name, |node| intact.iter().any(|(_, has_log)| has_log == node));
@@ -254,7 +255,7 @@ impl DataDir {
     fn no_majority_error(&self, region: &Region, read_error: Option<String>) -> DataError {
         match read_error {
             Some(problem) => backup_error(&self.root, problem),
-            None if self.record.is_multi_host() => DataError::DataOnOtherHosts { dir: self.root.clone() },
+            None if self.manifest.is_multi_host() => DataError::DataOnOtherHosts { dir: self.root.clone() },
             None => {
                 let problem = format!("the data of a majority of the nodes of {region} is missing");
                 backup_error(&self.root, problem)
@@ -298,18 +299,18 @@ impl DataDir {
     fn open_store(&self, node: &NodeName) -> Result<Store, String> {
         let store = Store::open(RealDisk::shared(), &self.store(node), StoreConfig::default());
         let store = store.map_err(|error| error.to_string())?;
-        check_owner(&store, &node.region, node.id, &self.record.cluster_id).map_err(|error| error.to_string())?;
+        check_owner(&store, &node.region, node.id, &self.manifest.cluster_id).map_err(|error| error.to_string())?;
         Ok(store)
     }
 }
 
-/// Reads the file with the initial state of a restored node. Also returns the Region's record, which lists its initial
+/// Reads the file with the initial state of a restored node. Also returns the Region's entry, which lists its initial
 /// members.
 pub(crate) fn read_restored_state(path: &Path, region: &Region) -> Result<(ManifestRegion, StateImage), DataError> {
     // This file is never encrypted, so the passphrase is empty.
     let mut image = BackupFile::read(path)?.open("")?;
-    let region_record = image.record.regions.into_iter().find(|known| known.name == *region);
-    region_record
+    let entry = image.manifest.regions.into_iter().find(|known| known.name == *region);
+    entry
         .zip(image.states.remove(region))
         .ok_or_else(|| backup_error(path, format_args!("it is not a state of {region}")))
 }

@@ -13,11 +13,11 @@ use keyrum_crypto::KeyFileError;
 use keyrum_peers::{NodeName, certs};
 use keyrum_types::{Entropy, Region, hex};
 
-use super::copy::{CancelFlag, ORIGINAL_RECORD, not_copied, staging_path};
+use super::copy::{CancelFlag, ORIGINAL_MANIFEST, not_copied, staging_path};
 use super::image::{ClusterImage, GAPS_FILE, backup_error, write_archive};
 use super::secret_files::ORIGINAL_AUTHORITY;
 use crate::data::file_list::FileList;
-use crate::data::record::{ClusterManifest, new_record};
+use crate::data::manifest::{ClusterManifest, new_manifest};
 use crate::data::{DataDir, DataError, TOPOLOGY, absolute, io_at};
 use crate::files;
 use crate::topology::Topology;
@@ -44,9 +44,9 @@ impl ClusterImage {
         cancel: &CancelFlag,
     ) -> Result<DataDir, DataError> {
         let to = absolute(to)?;
-        let record = self.new_record(layout, entropy).map_err(|problem| backup_error(backup, problem))?;
+        let manifest = self.new_manifest(layout, entropy).map_err(|problem| backup_error(backup, problem))?;
         let staging = staging_path(&to)?;
-        let mut data_dir = DataDir::in_memory(staging.clone(), record);
+        let mut data_dir = DataDir::in_memory(staging.clone(), manifest);
         let written = self.write_files(&mut data_dir, layout, entropy, cancel);
         // The rename can replace only an empty directory.
         crate::data::gitignore::remove_if_alone(&to);
@@ -55,20 +55,20 @@ impl ClusterImage {
         DataDir::read(&to)
     }
 
-    /// Returns the record of the restored cluster, which has a new cluster ID and the original's public Region keys.
-    fn new_record(&self, layout: RestoreLayout<'_>, entropy: &dyn Entropy) -> Result<ClusterManifest, String> {
-        let mut record = self.record.clone();
+    /// Returns the manifest of the restored cluster, which has a new cluster ID and the original's public Region keys.
+    fn new_manifest(&self, layout: RestoreLayout<'_>, entropy: &dyn Entropy) -> Result<ClusterManifest, String> {
+        let mut manifest = self.manifest.clone();
         if let RestoreLayout::Topology(topology, _) = layout {
-            record = new_record(topology, entropy);
-            record.apply_addresses(topology);
-            for region in &self.record.removed_regions {
-                record.remove_region(region);
+            manifest = new_manifest(topology, entropy);
+            manifest.apply_addresses(topology);
+            for region in &self.manifest.removed_regions {
+                manifest.remove_region(region);
             }
-            let names = |record: &ClusterManifest| -> Vec<Region> {
-                record.regions.iter().map(|region| region.name.clone()).collect()
+            let names = |manifest: &ClusterManifest| -> Vec<Region> {
+                manifest.regions.iter().map(|region| region.name.clone()).collect()
             };
-            let saved = names(&self.record);
-            let requested = names(&record);
+            let saved = names(&self.manifest);
+            let requested = names(&manifest);
             // The first Region must stay first, because it serves unsigned requests.
             if saved.first() != requested.first() || BTreeSet::from_iter(&saved) != BTreeSet::from_iter(&requested) {
                 let saved: Vec<_> = saved.iter().map(Region::as_str).collect();
@@ -81,15 +81,15 @@ impl ClusterImage {
 
         let mut id = [0; 16];
         entropy.fill(&mut id);
-        record.cluster_id = hex(&id);
-        for region in &mut record.regions {
-            let saved = self.record.regions.iter().find(|saved| saved.name == region.name);
+        manifest.cluster_id = hex(&id);
+        for region in &mut manifest.regions {
+            let saved = self.manifest.regions.iter().find(|saved| saved.name == region.name);
             region.public_key = saved.and_then(|saved| saved.public_key.clone());
             // The restored state includes the group's membership, so no node may bootstrap the Region again.
             region.bootstrapped = true;
             region.nodes.iter_mut().for_each(|node| node.started = false);
         }
-        Ok(record)
+        Ok(manifest)
     }
 
     /// Writes the restored cluster's files to its staging directory.
@@ -111,7 +111,7 @@ impl ClusterImage {
             matches!(layout, RestoreLayout::Copy) || !is_only_for_copies
         })?;
         let layout_file = match layout {
-            RestoreLayout::Copy => Some((ORIGINAL_RECORD, self.record.render())),
+            RestoreLayout::Copy => Some((ORIGINAL_MANIFEST, self.manifest.render())),
             RestoreLayout::Original => None,
             RestoreLayout::Topology(_, text) => Some((TOPOLOGY, text.as_bytes().to_vec())),
         };
@@ -141,7 +141,7 @@ impl ClusterImage {
                     let encryption_key = None;
                     write_archive(
                         &path,
-                        &data_dir.record,
+                        &data_dir.manifest,
                         &FileList::default(),
                         vec![(region, state)],
                         encryption_key,
@@ -159,8 +159,8 @@ impl ClusterImage {
     /// that this host lacks. Returns the nodes that got a certificate.
     pub fn restore_authority(&self, backup: &Path, data_dir: &DataDir) -> Result<Vec<NodeName>, DataError> {
         let certs_dir = data_dir.certs();
-        let cluster_id = &data_dir.record.cluster_id;
-        if self.record.cluster_id != *cluster_id {
+        let cluster_id = &data_dir.manifest.cluster_id;
+        if self.manifest.cluster_id != *cluster_id {
             return Err(backup_error(
                 backup,
                 format_args!("it is not a backup of the cluster in {}", data_dir.root.display()),

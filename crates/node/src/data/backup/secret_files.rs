@@ -63,7 +63,7 @@ impl DataDir {
 
     /// Reads the CA's files, or returns an empty list if this host is not the CA of a multi-host cluster.
     pub fn authority_files(&self) -> Result<FileList, DataError> {
-        if !self.record.is_multi_host() || !certs::is_trusted_signer(&self.certs(), &self.record.cluster_id) {
+        if !self.manifest.is_multi_host() || !certs::is_trusted_signer(&self.certs(), &self.manifest.cluster_id) {
             return Ok(FileList::default());
         }
         let mut files = self.read_existing(certs::authority_files().map(|name| Path::new("certs").join(name)))?;

@@ -15,7 +15,7 @@ use keyrum_types::{Fingerprint, Region, SealedMaterial};
 
 use super::image::{ClusterImage, backup_error};
 use crate::data::file_list::FileList;
-use crate::data::record::ClusterManifest;
+use crate::data::manifest::ClusterManifest;
 use crate::data::{DataError, REGION_KEY};
 
 /// The keys and other Regions that one Region's state needs from the rest of a backup.
@@ -65,10 +65,10 @@ impl Requirements {
         })
     }
 
-    /// Fails if the state refers to a Region that `record` does not know.
-    pub fn check_regions(&self, record: &ClusterManifest) -> Result<(), String> {
+    /// Fails if the state refers to a Region that `manifest` does not know.
+    pub fn check_regions(&self, manifest: &ClusterManifest) -> Result<(), String> {
         let is_known = |peer: &&Region| {
-            record.removed_regions.contains(*peer) || record.regions.iter().any(|known| known.name == **peer)
+            manifest.removed_regions.contains(*peer) || manifest.regions.iter().any(|known| known.name == **peer)
         };
         match self.peers.iter().find(|peer| !is_known(peer)) {
             Some(peer) => {
@@ -79,15 +79,15 @@ impl Requirements {
     }
 
     /// Fails unless `files` has key files that unseal the state.
-    pub fn check_keys(&self, record: &ClusterManifest, files: &FileList) -> Result<KeyProof, String> {
+    pub fn check_keys(&self, manifest: &ClusterManifest, files: &FileList) -> Result<KeyProof, String> {
         let region = &self.region;
         let file = |name: &str| {
             let bytes = files.get(&Path::new(region.as_str()).join(name));
             bytes.ok_or_else(|| format!("{name} of {region} is missing"))
         };
 
-        // The Region key file must match the public key that the cluster record has for this Region.
-        let known = record.regions.iter().find(|known| known.name == *region);
+        // The Region key file must match the public key that the manifest has for this Region.
+        let known = manifest.regions.iter().find(|known| known.name == *region);
         if let Some(pinned) = known.and_then(|known| known.public_key.as_ref())
             && !parse_region_public_key(file(REGION_KEY)?).is_ok_and(|actual| actual.to_string() == *pinned)
         {
@@ -134,12 +134,12 @@ impl ClusterImage {
     /// the backup's path, for error messages.
     pub fn verify(&self, path: &Path) -> Result<Verification, DataError> {
         let mut verification = Verification::default();
-        for region in self.record.regions.iter().map(|region| &region.name) {
+        for region in self.manifest.regions.iter().map(|region| &region.name) {
             let state = self.states.get(region);
             let state = state.ok_or_else(|| backup_error(path, format_args!("it lacks the state of {region}")))?;
             let requirements = Requirements::of(region, state).map_err(|problem| backup_error(path, problem))?;
-            verification.problems.extend(requirements.check_regions(&self.record).err());
-            match requirements.check_keys(&self.record, &self.files) {
+            verification.problems.extend(requirements.check_regions(&self.manifest).err());
+            match requirements.check_keys(&self.manifest, &self.files) {
                 Ok(KeyProof::Unsealed) => {}
                 Ok(KeyProof::Locked) => verification.locked.push(region.clone()),
                 Err(problem) => verification.problems.push(problem),

@@ -10,7 +10,7 @@ use keyrum_peers::NodeName;
 use keyrum_types::{Entropy, NodeId, Region};
 
 use super::gossip::NodePlacement;
-use crate::data::record::{ManifestNode, ManifestRegion};
+use crate::data::manifest::{ManifestNode, ManifestRegion};
 use crate::data::regions::check_no_data;
 use crate::data::{DataDir, DataError};
 
@@ -26,7 +26,7 @@ impl DataDir {
         placements: &[NodePlacement],
         entropy: &dyn Entropy,
     ) -> Result<Self, DataError> {
-        Self::update_record(root, |data_dir| {
+        Self::update_manifest(root, |data_dir| {
             data_dir.check_not_removed(name)?;
             let ids: Vec<NodeId> = (1..).take(placements.len()).collect();
             // A Region that is added later is hidden from the other Regions until its bootstrap.
@@ -38,7 +38,7 @@ impl DataDir {
                 Some(_) => {
                     return Err(DataError::RegionExists {
                         region: name.clone(),
-                        existing: data_dir.record.describe_current(),
+                        existing: data_dir.manifest.describe_current(),
                     });
                 }
             };
@@ -48,7 +48,7 @@ impl DataDir {
             }
 
             // Collect the nodes of all other Regions, whose ports the new nodes must avoid.
-            let others = data_dir.record.regions.iter().filter(|other| other.name != *name);
+            let others = data_dir.manifest.regions.iter().filter(|other| other.name != *name);
             let mut other_nodes: Vec<_> = others.flat_map(|region| region.nodes.clone()).collect();
             let ports: Vec<_> = placements.iter().map(|placement| initial_ports(&other_nodes, placement)).collect();
             for ((node, placement), ports) in region.nodes.iter_mut().zip(placements).zip(ports) {
@@ -57,10 +57,10 @@ impl DataDir {
                 other_nodes.push(node.clone());
             }
 
-            // Create the Region's domain key, and add the Region to the record in place of any earlier attempt.
+            // Create the Region's domain key, and add the Region to the manifest in place of any earlier attempt.
             data_dir.create_domain_keys(std::slice::from_ref(name), entropy)?;
-            data_dir.record.regions.retain(|other| other.name != *name);
-            data_dir.record.regions.push(region);
+            data_dir.manifest.regions.retain(|other| other.name != *name);
+            data_dir.manifest.regions.push(region);
 
             // On a repeated call, the certificates, tokens and Region key already exist.
             if is_new {
@@ -79,7 +79,7 @@ impl DataDir {
     /// Records that a Region has been bootstrapped. The hosts exchange their records by gossip, so the other hosts then
     /// learn of the Region.
     pub fn record_region_bootstrapped(root: &Path, name: &Region) -> Result<Self, DataError> {
-        Self::update_record(root, |data_dir| {
+        Self::update_manifest(root, |data_dir| {
             data_dir.region_mut(name)?.bootstrapped = true;
             Ok(())
         })

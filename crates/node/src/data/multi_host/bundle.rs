@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::data::file_list::FileList;
-use crate::data::record::{ClusterManifest, RECORD_FILE, read_record, write_record};
+use crate::data::manifest::{ClusterManifest, MANIFEST_FILE, read_manifest, write_manifest};
 use crate::data::test_snapshot::has_contents;
 use crate::data::{DataDir, DataError, UnlistedRegions, absolute, has_data, io_at, lock};
 use crate::files;
@@ -160,18 +160,18 @@ impl DataDir {
         }
         self.ensure_certs_of(nodes)?;
 
-        // Collect the topology, the nodes' certificates, the key files of their Regions and the cluster record.
+        // Collect the topology, the nodes' certificates, the key files of their Regions and the manifest.
         let mut paths = vec![PathBuf::from(TOPOLOGY)];
         let node_ids = nodes.iter().map(|node| (node.region.clone(), node.id));
         let cert_files = certs::files_for(&node_ids.collect::<Vec<_>>());
         paths.extend(cert_files.iter().map(|name| Path::new("certs").join(name)));
-        for region in &self.record.regions {
+        for region in &self.manifest.regions {
             if nodes.iter().any(|node| node.region == region.name) {
                 let name = Path::new(region.name.as_str());
                 paths.extend([name.join("domain.key"), name.join("region.key")]);
             }
         }
-        paths.push(PathBuf::from(RECORD_FILE));
+        paths.push(PathBuf::from(MANIFEST_FILE));
         let mut files = FileList::read(&self.root, paths)?;
         for node in nodes {
             // A node of a restored cluster also needs its initial state, which an earlier `hand_over` may have renamed.
@@ -186,14 +186,14 @@ impl DataDir {
         }
 
         // The receiving host's CLI authenticates to the admin APIs with this operator certificate.
-        let operator = certs::issue_operator(&self.certs(), &self.record.cluster_id, &self.hosted_with(nodes));
+        let operator = certs::issue_operator(&self.certs(), &self.manifest.cluster_id, &self.hosted_with(nodes));
         for (name, text) in operator.map_err(DataError::from)? {
             files.0.push((Path::new("certs").join(name), Zeroizing::new(text.into_bytes())));
         }
 
         let content = files.encode();
         let header = BundleHeader {
-            cluster_id: self.record.cluster_id.clone(),
+            cluster_id: self.manifest.cluster_id.clone(),
             nodes: nodes.iter().map(NodeName::to_string).collect(),
             until,
         };
@@ -237,8 +237,8 @@ impl Bundle {
         let root = absolute(root)?;
         let now = clock.now();
         let mut renewed = Vec::new();
-        if let Some(record) = crate::data::read_record_checked(&root)? {
-            if record.cluster_id != header.cluster_id {
+        if let Some(manifest) = crate::data::read_manifest_checked(&root)? {
+            if manifest.cluster_id != header.cluster_id {
                 return Err(BundleError::OtherCluster { file, dir: root });
             }
 
@@ -285,13 +285,13 @@ impl Bundle {
         files::create_private_dir(&self.root).map_err(io_at(&self.root))?;
         let _lock = lock(&self.root)?;
         crate::data::hide_from_git(&self.root);
-        let existing_record = read_record(&self.root)?;
+        let existing_manifest = read_manifest(&self.root)?;
         let files = FileList::decode(&content).ok_or_else(corrupt)?;
-        let bundled_record =
-            files.get(Path::new(RECORD_FILE)).and_then(|bytes| serde_json::from_slice::<ClusterManifest>(bytes).ok());
-        let mut record = bundled_record.ok_or_else(corrupt)?;
-        match &existing_record {
-            Some(existing) => self.check_locks(existing, &record, &files)?,
+        let bundled_manifest =
+            files.get(Path::new(MANIFEST_FILE)).and_then(|bytes| serde_json::from_slice::<ClusterManifest>(bytes).ok());
+        let mut manifest = bundled_manifest.ok_or_else(corrupt)?;
+        match &existing_manifest {
+            Some(existing) => self.check_locks(existing, &manifest, &files)?,
             None => self.check_nothing_overwritten(&files)?,
         }
 
@@ -308,19 +308,19 @@ impl Bundle {
             let is_renewed = path != authority && renewed_files.iter().any(|renewed| renewed == path);
             let is_operator = path.file_stem().is_some_and(|stem| stem == "operator");
             let is_missing = !self.root.join(path).exists();
-            path != Path::new(RECORD_FILE) && (is_missing || is_renewed || is_operator && renews_operator)
+            path != Path::new(MANIFEST_FILE) && (is_missing || is_renewed || is_operator && renews_operator)
         })?;
 
-        // Add the bundled nodes to this host's record, create their directories, and write the record last.
-        if let Some(existing_record) = existing_record {
-            record = existing_record.with_nodes_of(record);
+        // Add the bundled nodes to this host's manifest, create their directories, and write the manifest last.
+        if let Some(existing_manifest) = existing_manifest {
+            manifest = existing_manifest.with_nodes_of(manifest);
         }
-        let data_dir = DataDir::in_memory(self.root.clone(), record);
+        let data_dir = DataDir::in_memory(self.root.clone(), manifest);
         for node in &self.header.nodes {
             let node = node.parse::<NodeName>().map_err(|_| corrupt())?;
             data_dir.prepare_node(&node, entropy)?;
         }
-        write_record(&self.root, &data_dir.record)?;
+        write_manifest(&self.root, &data_dir.manifest)?;
         Ok(data_dir)
     }
 

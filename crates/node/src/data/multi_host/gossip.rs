@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::key_copies::HostKeyFiles;
 use crate::data::backup::secret_files::SecretFilesRequest;
-use crate::data::record::{ClusterManifest, ManifestNode, ManifestRegion, read_record};
+use crate::data::manifest::{ClusterManifest, ManifestNode, ManifestRegion, read_manifest};
 use crate::data::{DataDir, DataError, io_at, lock};
 use crate::files;
 use crate::topology::Address;
@@ -27,7 +27,8 @@ use crate::topology::Address;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MembershipGossip {
     /// The sender's `cluster.json`.
-    record: ClusterManifest,
+    #[serde(rename = "record")]
+    manifest: ClusterManifest,
     /// The nodes that the sender runs. The sender is authoritative for their addresses.
     own: Vec<String>,
     /// The sender's key files. A node of Keyrum 1.10 omits them.
@@ -60,32 +61,32 @@ impl DataDir {
     /// Records a new node that another host will run. By default, the node gets the same ports as its Region's first
     /// node.
     pub fn record_remote_node(root: &Path, node: &NodeName, placement: NodePlacement) -> Result<Self, DataError> {
-        Self::update_record(root, |data_dir| {
+        Self::update_manifest(root, |data_dir| {
             data_dir.check_unused(node)?;
-            let mut record = ManifestNode::without_ports(node.id);
+            let mut entry = ManifestNode::without_ports(node.id);
             let region = data_dir.region_mut(&node.region)?;
             let default_ports = region.nodes.first();
             let default_ports = default_ports.map_or([0; 3], |first| [first.api, first.peer, first.admin]);
-            [record.api, record.peer, record.admin] = placement.ports.unwrap_or(default_ports);
-            record.address = placement.address;
-            record.bind = placement.bind;
-            let others = data_dir.record.regions.iter().flat_map(|region| &region.nodes);
-            for other in others.filter(|other| other.address == record.address) {
+            [entry.api, entry.peer, entry.admin] = placement.ports.unwrap_or(default_ports);
+            entry.address = placement.address;
+            entry.bind = placement.bind;
+            let others = data_dir.manifest.regions.iter().flat_map(|region| &region.nodes);
+            for other in others.filter(|other| other.address == entry.address) {
                 let used_ports = [other.api, other.peer, other.admin];
-                let new_ports = [record.api, record.peer, record.admin];
+                let new_ports = [entry.api, entry.peer, entry.admin];
                 if let Some(port) = new_ports.into_iter().find(|port| used_ports.contains(port)) {
                     let node = node.clone();
                     return Err(DataError::DuplicatePort { port, node });
                 }
             }
-            data_dir.region_mut(&node.region)?.nodes.push(record);
+            data_dir.region_mut(&node.region)?.nodes.push(entry);
             Ok(())
         })
     }
 
     /// Records that a node has left its Raft group. Its ID is never reused.
     pub fn record_node_removed(root: &Path, node: &NodeName) -> Result<Self, DataError> {
-        Self::update_record(root, |data_dir| {
+        Self::update_manifest(root, |data_dir| {
             // The marker file outlives the restore of an older `cluster.json`. A host that runs no node of the Region
             // has no directory for it.
             let left_file = data_dir.left_file(node);
@@ -93,7 +94,7 @@ impl DataDir {
                 files::touch(&left_file).map_err(io_at(&left_file))?;
             }
             let region = data_dir.region_mut(&node.region)?;
-            region.nodes.retain(|record| record.id != node.id);
+            region.nodes.retain(|entry| entry.id != node.id);
             if !region.removed.contains(&node.id) {
                 region.removed.push(node.id);
             }
@@ -103,14 +104,14 @@ impl DataDir {
 
     /// Updates `cluster.json` under the directory's lock, because several processes may use the directory. Returns the
     /// updated directory.
-    pub(crate) fn update_record(
+    pub(crate) fn update_manifest(
         root: &Path,
         update: impl FnOnce(&mut Self) -> Result<(), DataError>,
     ) -> Result<Self, DataError> {
         let mut data_dir = Self::read(root)?;
         let _lock = lock(root)?;
-        if let Some(record) = read_record(root)? {
-            data_dir.record = record;
+        if let Some(manifest) = read_manifest(root)? {
+            data_dir.manifest = manifest;
         }
         update(&mut data_dir)?;
         data_dir.save()?;
@@ -121,7 +122,7 @@ impl DataDir {
     pub fn gossip(&self) -> MembershipGossip {
         let own = self.own_nodes();
         MembershipGossip {
-            record: self.record.clone(),
+            manifest: self.manifest.clone(),
             own: own.iter().map(NodeName::to_string).collect(),
             key_files: Some(self.host_key_files()),
         }
@@ -132,7 +133,7 @@ impl DataDir {
         let mut data_dir = Self::read(root)?;
         // Merge in memory first, so that the lock is taken only if the gossip changes something.
         if data_dir.merge_gossip(gossip) {
-            data_dir = Self::update_record(root, |data_dir| {
+            data_dir = Self::update_manifest(root, |data_dir| {
                 data_dir.merge_gossip(gossip);
                 Ok(())
             })?;
@@ -152,7 +153,7 @@ impl DataDir {
                 move |gossip: MembershipGossip| {
                     let merged = Self::receive_gossip(&root, &gossip)?;
                     // Stop accepting the certificates of removed nodes.
-                    let data_dir = Self::in_memory(root.clone(), merged.record.clone());
+                    let data_dir = Self::in_memory(root.clone(), merged.manifest.clone());
                     credentials.revoke(data_dir.revoked_nodes());
                     Ok(merged)
                 }
@@ -167,7 +168,7 @@ impl DataDir {
                 let data_dir = Self::read(&root)?;
                 let cert_handler = certs::CertRequestHandler {
                     dir: &data_dir.certs(),
-                    cluster_id: &data_dir.record.cluster_id,
+                    cluster_id: &data_dir.manifest.cluster_id,
                     region: &node.region,
                     node: node.id,
                 };
@@ -176,31 +177,31 @@ impl DataDir {
         }
     }
 
-    /// Merges gossip into the record in memory, and returns whether the record changed.
+    /// Merges gossip into the manifest in memory, and returns whether the manifest changed.
     fn merge_gossip(&mut self, gossip: &MembershipGossip) -> bool {
-        if gossip.record.cluster_id != self.record.cluster_id || !self.record.is_multi_host() {
+        if gossip.manifest.cluster_id != self.manifest.cluster_id || !self.manifest.is_multi_host() {
             return false;
         }
 
-        let before = self.record.clone();
+        let before = self.manifest.clone();
         let own: Vec<_> = self.own_nodes().iter().map(NodeName::to_string).collect();
-        for removed in &gossip.record.removed_regions {
-            self.record.remove_region(removed);
+        for removed in &gossip.manifest.removed_regions {
+            self.manifest.remove_region(removed);
         }
 
-        for region in gossip.record.regions.iter().filter(|region| !before.removed_regions.contains(&region.name)) {
-            match self.record.regions.iter_mut().find(|known| known.name == region.name) {
+        for region in gossip.manifest.regions.iter().filter(|region| !before.removed_regions.contains(&region.name)) {
+            match self.manifest.regions.iter_mut().find(|known| known.name == region.name) {
                 Some(known) => known.merge(region, gossip, &own),
                 // Other hosts must not learn of a Region before it has been bootstrapped.
                 None if region.is_visible_to_others() => {
                     let mut region = region.clone();
                     region.nodes.iter_mut().for_each(|node| node.started = false);
-                    self.record.regions.push(region);
+                    self.manifest.regions.push(region);
                 }
                 None => {}
             }
         }
-        self.record != before
+        self.manifest != before
     }
 }
 
@@ -222,7 +223,7 @@ fn json_handler<Q: DeserializeOwned, A: Serialize>(
 }
 
 impl ManifestRegion {
-    /// Merges another host's record of this Region. `own` lists this host's nodes, whose addresses are never
+    /// Merges another host's entry for this Region. `own` lists this host's nodes, whose addresses are never
     /// overwritten.
     fn merge(&mut self, other: &Self, gossip: &MembershipGossip, own: &[String]) {
         self.bootstrapped |= other.bootstrapped;
@@ -264,7 +265,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::data::record::write_record;
+    use crate::data::manifest::write_manifest;
 
     fn node(id: u64) -> NodeName {
         format!("us-east-1/{id}").parse().unwrap()
@@ -278,7 +279,7 @@ mod tests {
                 json!({ "id": id, "address": address, "api": 1, "peer": 2, "admin": 3, "started": false })
             })
             .collect();
-        let record = json!({
+        let manifest = json!({
             "format": 1,
             "cluster_id": "c",
             "regions": [{
@@ -286,7 +287,7 @@ mod tests {
             }],
         });
         let data_dir = tempfile::tempdir().unwrap();
-        write_record(data_dir.path(), &serde_json::from_value(record).unwrap()).unwrap();
+        write_manifest(data_dir.path(), &serde_json::from_value(manifest).unwrap()).unwrap();
         data_dir
     }
 
@@ -307,7 +308,7 @@ mod tests {
         // A host is authoritative for the address of its own node.
         let mut moved = gossip_of(c);
         moved.own.push("us-east-1/3".to_owned());
-        moved.record.regions[0].nodes[2].address = "10.0.0.33".parse().unwrap();
+        moved.manifest.regions[0].nodes[2].address = "10.0.0.33".parse().unwrap();
         for (from, to) in [(a, b), (b, c), (c, a), (a, b)] {
             DataDir::receive_gossip(to.path(), &gossip_of(from)).unwrap();
         }
@@ -325,9 +326,9 @@ mod tests {
         assert_matches!(duplicate_port, Err(DataError::DuplicatePort { .. }));
         // Gossip from another cluster is ignored.
         let mut foreign = gossip_of(a);
-        foreign.record.cluster_id = "d".to_owned();
-        foreign.record.regions[0].removed.push(1);
+        foreign.manifest.cluster_id = "d".to_owned();
+        foreign.manifest.regions[0].removed.push(1);
         let merged = DataDir::receive_gossip(a.path(), &foreign).unwrap();
-        assert_eq!(merged.record.regions[0].nodes.len(), 3);
+        assert_eq!(merged.manifest.regions[0].nodes.len(), 3);
     }
 }

@@ -41,7 +41,7 @@ impl HostKeyFiles {
 impl DataDir {
     /// Describes this host's domain key files.
     pub fn host_key_files(&self) -> HostKeyFiles {
-        let copies = self.record.regions.iter().filter_map(|region| {
+        let copies = self.manifest.regions.iter().filter_map(|region| {
             let KeyFileListing { versions, lock } = KeyFileListing::read(&self.domain_key_file(&region.name))?;
             let fingerprints = versions.map(|versions| versions.values().map(ToString::to_string).collect());
             Some((region.name.clone(), KeyCopy { is_locked: lock.is_some(), fingerprints }))

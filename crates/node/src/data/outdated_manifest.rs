@@ -7,19 +7,19 @@ use keyrum_types::{NodeId, Region};
 
 use super::{ClusterManifest, DataError, ManifestNode, directory_entries, has_data, left_file, region_has_data};
 
-/// Adds the nodes that joined after the record was written, because their Raft groups may need them for a quorum.
-/// Removes the nodes that have left since then. Fails if there is data of an unlisted Region, because a Region's record
+/// Adds the nodes that joined after the manifest was written, because their Raft groups may need them for a quorum.
+/// Removes the nodes that have left since then. Fails if there is data of an unlisted Region, because a Region's entry
 /// cannot be rebuilt from its data.
-pub(super) fn reconcile_with_data(root: &Path, record: &mut ClusterManifest) -> Result<(), DataError> {
-    if record.resetting {
+pub(super) fn reconcile_with_data(root: &Path, manifest: &mut ClusterManifest) -> Result<(), DataError> {
+    if manifest.resetting {
         return Ok(());
     }
 
-    // Reject the data of any Region that the record does not list.
+    // Reject the data of any Region that the manifest does not list.
     for dir in directory_entries(root) {
         let region = file_name(&dir).and_then(|name| name.parse::<Region>().ok());
         let is_known = |region: &Region| {
-            record.removed_regions.contains(region) || record.regions.iter().any(|listed| listed.name == *region)
+            manifest.removed_regions.contains(region) || manifest.regions.iter().any(|listed| listed.name == *region)
         };
         if let Some(region) = region.filter(|region| !is_known(region))
             && region_has_data(root, &region)
@@ -28,7 +28,7 @@ pub(super) fn reconcile_with_data(root: &Path, record: &mut ClusterManifest) -> 
         }
     }
 
-    for region in &mut record.regions {
+    for region in &mut manifest.regions {
         // Remove the listed nodes that have a `.left` marker file.
         let region_name = region.name.clone();
         let has_left = |id: NodeId| left_file(root, &region_name, id).exists();

@@ -1,4 +1,4 @@
-//! Reads and writes `cluster.json`, the *cluster record*, which stores the cluster's ID, Regions, nodes and ports
+//! Reads and writes `cluster.json`, the *manifest*, which stores the cluster's ID, Regions, nodes and ports
 //! between runs.
 //!
 //! The file is replaced atomically, and a spare copy allows it to be restored if it is lost.
@@ -22,7 +22,7 @@ const FORMAT: u32 = 1;
 
 /// The contents of `cluster.json`.
 ///
-/// The topology describes the cluster that the user requested. The record describes the cluster that exists, including
+/// The topology describes the cluster that the user requested. The manifest describes the cluster that exists, including
 /// the ports that were chosen and the nodes and Regions that were added or removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -58,7 +58,7 @@ pub struct ManifestRegion {
     #[serde(rename = "founded")]
     pub bootstrapped: bool,
     /// The public half of the Region's key pair in base64, recorded when the Region was created. Other Regions wrap key
-    /// material for this key. A record that predates Region keys has `None` until the cluster's next start.
+    /// material for this key. A manifest that predates Region keys has `None` until the cluster's next start.
     #[serde(default)]
     pub public_key: Option<String>,
     /// The Region's current nodes.
@@ -73,7 +73,7 @@ pub struct ManifestRegion {
 }
 
 impl ManifestRegion {
-    /// Returns the record of a Region that has never been started. Its nodes have no ports yet.
+    /// Returns the entry of a Region that has never been started. Its nodes have no ports yet.
     pub(super) fn new(name: &Region, initial_members: Vec<NodeId>, is_added_later: bool) -> Self {
         let nodes = initial_members.iter().copied().map(ManifestNode::without_ports);
         Self {
@@ -116,7 +116,7 @@ pub struct ManifestNode {
 }
 
 impl ManifestNode {
-    /// Returns the record of a node that has never been started.
+    /// Returns the entry of a node that has never been started.
     pub(super) fn without_ports(id: NodeId) -> Self {
         Self { id, address: localhost(), bind: None, api: 0, peer: 0, admin: 0, started: false }
     }
@@ -204,12 +204,12 @@ impl ClusterManifest {
 
     /// Returns the text of `cluster.json`.
     pub(super) fn render(&self) -> Vec<u8> {
-        let mut text = serde_json::to_vec_pretty(self).expect("a cluster record can always be serialized as JSON");
+        let mut text = serde_json::to_vec_pretty(self).expect("a manifest can always be serialized as JSON");
         text.push(b'\n');
         text
     }
 
-    /// Returns whether the record shows that a node may have run.
+    /// Returns whether the manifest shows that a node may have run.
     pub fn has_started(&self) -> bool {
         let has_started = |region: &ManifestRegion| region.bootstrapped || region.nodes.iter().any(|node| node.started);
         // In a multi-host cluster, other hosts may already have received their nodes.
@@ -250,8 +250,8 @@ fn requested_nodes(topology: &Topology) -> impl Iterator<Item = (&Region, Vec<No
     })
 }
 
-/// Returns the record of a new cluster, with a random ID and the topology's Regions and nodes.
-pub(super) fn new_record(topology: &Topology, entropy: &dyn Entropy) -> ClusterManifest {
+/// Returns the manifest of a new cluster, with a random ID and the topology's Regions and nodes.
+pub(super) fn new_manifest(topology: &Topology, entropy: &dyn Entropy) -> ClusterManifest {
     let mut random = [0; 16];
     entropy.fill(&mut random);
     let is_added_later = false;
@@ -276,13 +276,13 @@ pub enum UnlistedRegions {
     Reject,
 }
 
-/// Checks that a topology describes the cluster in the record, and returns the Regions that it adds.
+/// Checks that a topology describes the cluster in the manifest, and returns the Regions that it adds.
 ///
 /// The order of the Regions matters, because the first Region serves unsigned requests. The order of the nodes does
 /// not.
 pub(super) fn check_topology_and_find_new_regions(
     root: &Path,
-    record: &ClusterManifest,
+    manifest: &ClusterManifest,
     topology: &Topology,
     unlisted: UnlistedRegions,
 ) -> Result<Vec<ManifestRegion>, DataError> {
@@ -290,26 +290,26 @@ pub(super) fn check_topology_and_find_new_regions(
         ids.sort_unstable();
         ids
     };
-    let existing: BTreeMap<_, _> = record.regions.iter().map(|r| (&r.name, r)).collect();
+    let existing: BTreeMap<_, _> = manifest.regions.iter().map(|r| (&r.name, r)).collect();
     let mut requested: Vec<_> = requested_nodes(topology).collect();
-    requested.retain(|(name, _)| !record.removed_regions.contains(*name));
+    requested.retain(|(name, _)| !manifest.removed_regions.contains(*name));
     let names: BTreeSet<_> = requested.iter().map(|(name, _)| *name).collect();
     // The topology must list every required Region, each with its initial members.
     let may_be_omitted = |region: &ManifestRegion| region.is_added_later && unlisted == UnlistedRegions::Run;
-    let mut unlisted_regions = record.regions.iter().filter(|r| !names.contains(&r.name));
+    let mut unlisted_regions = manifest.regions.iter().filter(|r| !names.contains(&r.name));
     let omits_required_region = !unlisted_regions.all(may_be_omitted);
     let has_different_nodes = requested.iter().any(|(name, ids)| {
         let region = existing.get(name);
         region.is_some_and(|region| sorted(region.initial_members.clone()) != sorted(ids.clone()))
     });
     // The original Regions must keep their order, and an added Region must not displace the first of them.
-    let original_regions = record.regions.iter().filter(|region| !region.is_added_later);
+    let original_regions = manifest.regions.iter().filter(|region| !region.is_added_later);
     let requested_order = requested.iter().map(|(name, _)| *name);
     let requested_order =
         requested_order.filter(|name| existing.get(name).is_some_and(|region| !region.is_added_later));
     let keeps_order = original_regions.map(|region| &region.name).eq(requested_order);
     let keeps_first_region = requested.first().is_none_or(|(name, _)| {
-        record.regions.first().is_some_and(|first| first.name == **name || first.is_added_later)
+        manifest.regions.first().is_some_and(|first| first.name == **name || first.is_added_later)
     });
 
     if omits_required_region || has_different_nodes || !keeps_order || !keeps_first_region {
@@ -319,7 +319,7 @@ pub(super) fn check_topology_and_find_new_regions(
         }
         return Err(DataError::OtherCluster {
             dir: root.to_owned(),
-            existing: record.describe(),
+            existing: manifest.describe(),
             requested: description,
         });
     }
@@ -328,56 +328,56 @@ pub(super) fn check_topology_and_find_new_regions(
     Ok(new.map(|(name, ids)| ManifestRegion::new(name, ids, is_added_later)).collect())
 }
 
-/// The name of the record's file.
-pub(super) const RECORD_FILE: &str = "cluster.json";
-/// The name of a copy of the record, which is used if the record is lost or corrupt.
-pub(super) const SPARE_RECORD_FILE: &str = "cluster.spare.json";
+/// The name of the manifest's file.
+pub(super) const MANIFEST_FILE: &str = "cluster.json";
+/// The name of a copy of the manifest, which is used if the manifest is lost or corrupt.
+pub(super) const SPARE_MANIFEST_FILE: &str = "cluster.spare.json";
 
-/// Writes the record and its spare copy, durably.
-pub(super) fn write_record(root: &Path, record: &ClusterManifest) -> Result<(), DataError> {
-    // Whenever a subdirectory with keys is created, the record is written too. Hide any such subdirectory from Git.
+/// Writes the manifest and its spare copy, durably.
+pub(super) fn write_manifest(root: &Path, manifest: &ClusterManifest) -> Result<(), DataError> {
+    // Whenever a subdirectory with keys is created, the manifest is written too. Hide any such subdirectory from Git.
     super::hide_from_git(root);
-    let text = record.render();
+    let text = manifest.render();
     let write = |file| files::replace(&root.join(file), &text).map_err(io_at(&root.join(file)));
-    write(RECORD_FILE)?;
-    write(SPARE_RECORD_FILE)
+    write(MANIFEST_FILE)?;
+    write(SPARE_MANIFEST_FILE)
 }
 
 /// Returns the spare copy if `cluster.json` is missing or is not valid JSON. Returns `None` if no node has data, because
 /// then nothing depends on the file. A file from another version of Keyrum is valid JSON, and so does not count as lost.
-fn spare_of_lost_record(root: &Path) -> Option<ClusterManifest> {
-    let is_lost = match std::fs::read(root.join(RECORD_FILE)) {
+fn spare_of_lost_manifest(root: &Path) -> Option<ClusterManifest> {
+    let is_lost = match std::fs::read(root.join(MANIFEST_FILE)) {
         Ok(text) => serde_json::from_slice::<serde_json::Value>(&text).is_err(),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
     if !is_lost || find_node_data(root).is_none() {
         return None;
     }
-    read_file(root.join(SPARE_RECORD_FILE)).ok()?
+    read_file(root.join(SPARE_MANIFEST_FILE)).ok()?
 }
 
 /// Restores a lost `cluster.json` from its spare copy. The caller must hold the directory's lock.
-pub(super) fn restore_record_from_spare(root: &Path) -> Result<(), DataError> {
-    if let Some(spare) = spare_of_lost_record(root) {
-        write_record(root, &spare)?;
+pub(super) fn restore_manifest_from_spare(root: &Path) -> Result<(), DataError> {
+    if let Some(spare) = spare_of_lost_manifest(root) {
+        write_manifest(root, &spare)?;
         output::print_stderr(&format!(
-            "keyrum: cluster.json in {} was missing or corrupt, and has been restored from {SPARE_RECORD_FILE}",
+            "keyrum: cluster.json in {} was missing or corrupt, and has been restored from {SPARE_MANIFEST_FILE}",
             root.display()
         ));
     }
     Ok(())
 }
 
-/// Reads the record, or its spare copy if the record is lost. Writes nothing, because the directory may be in use or
+/// Reads the manifest, or its spare copy if it is lost. Writes nothing, because the directory may be in use or
 /// may be being deleted.
-pub(super) fn read_record(root: &Path) -> Result<Option<ClusterManifest>, DataError> {
-    match read_file(root.join(RECORD_FILE)) {
-        Ok(Some(record)) => Ok(Some(record)),
-        lost => spare_of_lost_record(root).map_or(lost, |spare| Ok(Some(spare))),
+pub(super) fn read_manifest(root: &Path) -> Result<Option<ClusterManifest>, DataError> {
+    match read_file(root.join(MANIFEST_FILE)) {
+        Ok(Some(manifest)) => Ok(Some(manifest)),
+        lost => spare_of_lost_manifest(root).map_or(lost, |spare| Ok(Some(spare))),
     }
 }
 
-/// Reads a cluster record from a file. Returns `None` if the file does not exist.
+/// Reads a manifest from a file. Returns `None` if the file does not exist.
 fn read_file(file: PathBuf) -> Result<Option<ClusterManifest>, DataError> {
     let text = match std::fs::read(&file) {
         Ok(text) => text,
@@ -385,22 +385,23 @@ fn read_file(file: PathBuf) -> Result<Option<ClusterManifest>, DataError> {
         Err(cause) => return Err(io_at(&file)(cause)),
     };
     match serde_json::from_slice::<ClusterManifest>(&text) {
-        Ok(record) if record.format == FORMAT => Ok(Some(record)),
-        Ok(record) => {
-            Err(DataError::Unreadable { file, what: format!("its format version {} is not supported", record.format) })
-        }
+        Ok(manifest) if manifest.format == FORMAT => Ok(Some(manifest)),
+        Ok(manifest) => Err(DataError::Unreadable {
+            file,
+            what: format!("its format version {} is not supported", manifest.format),
+        }),
         Err(error) => Err(DataError::Unreadable { file, what: error.to_string() }),
     }
 }
 
 impl DataDir {
-    /// Rewrites `cluster.json` if it is missing or differs from the record in memory, and returns whether it did. Only
-    /// the process that holds the directory's lock changes the record, so the record in memory is authoritative.
-    pub fn ensure_record_saved(&self) -> Result<bool, DataError> {
-        match read_file(self.root.join(RECORD_FILE)) {
-            Ok(Some(stored)) if stored == self.record => {
+    /// Rewrites `cluster.json` if it is missing or differs from the manifest in memory, and returns whether it did. Only
+    /// the process that holds the directory's lock changes the manifest, so the manifest in memory is authoritative.
+    pub fn ensure_manifest_saved(&self) -> Result<bool, DataError> {
+        match read_file(self.root.join(MANIFEST_FILE)) {
+            Ok(Some(stored)) if stored == self.manifest => {
                 // The spare copy is behind if only its write failed. Nothing depends on it yet, so an error is ignored.
-                let spare = read_file(self.root.join(SPARE_RECORD_FILE));
+                let spare = read_file(self.root.join(SPARE_MANIFEST_FILE));
                 if spare.is_ok_and(|spare| spare.is_some_and(|spare| spare != stored)) {
                     let _ = self.save();
                 }
