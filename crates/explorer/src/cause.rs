@@ -1,9 +1,9 @@
-//! Determines why a user's command failed in a run of `keyrum lab explore`, and explains it to the user.
+//! Determines why a user's program failed in a run of `keyrum lab explore`, and explains it to the user.
 //!
-//! [`Cause::diagnose`] finds the causes that follow from the command's exit and from the keys and grants that it left.
+//! [`Cause::diagnose`] finds the causes that follow from the program's exit and from the keys and grants that it left.
 //! The `verdict` module adds the others, such as a failed check, and discards those that the fault excuses.
 //!
-//! For example, the response to CreateAlias is lost, the SDK retries, and the command fails on AlreadyExistsException.
+//! For example, the response to CreateAlias is lost, the SDK retries, and the program fails on AlreadyExistsException.
 //! The cause is [`Cause::RetryRejected`], and its advice is that the first attempt had already taken effect.
 
 use keyrum_server::ApiAction;
@@ -14,16 +14,16 @@ use crate::fault::Fault;
 use crate::observations::SLOW_DELAY;
 use crate::plan::PlannedCall;
 use crate::properties::{Work, properties};
-use crate::session::{CommandRun, Leftovers};
+use crate::session::{Leftovers, ProgramRun};
 
 /// The reason why a run with a fault failed. Runs with equal causes are reported as one finding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// A retry created a second key or grant.
     Duplicate(ApiAction),
-    /// The command never received the ID of a key or grant that it created.
+    /// The program never received the ID of a key or grant that it created.
     Orphan(ApiAction),
-    /// The command created a key that it does not create without faults.
+    /// The program created a key that it does not create without faults.
     ExtraKeyAfter(ApiAction),
     NoRetry,
     RetryRejected {
@@ -40,18 +40,18 @@ pub(crate) enum Cause {
     HangAfter(ApiAction),
     /// A lasting fault stopped this [`task`]. It counts only under `--must-fail-over`, so its advice names that flag.
     NoFailover(&'static str),
-    /// The command stopped at a key that an operator had disabled. This too counts only under `--must-fail-over`.
+    /// The program stopped at a key that an operator had disabled. This too counts only under `--must-fail-over`.
     StoppedByDisabledKey,
     ExpectsFixedAlias,
     ExpectsFixedMaterial,
     ExpectsFixedPrimary,
-    /// The command failed although it read on after an empty first page.
+    /// The program failed although it read on after an empty first page.
     ExpectsSinglePage,
     CheckFailedAfter(ApiAction),
     ViolatedInvariant(String),
-    /// The command reported success, although the operation never succeeded.
+    /// The program reported success, although the operation never succeeded.
     IgnoredFailure(ApiAction),
-    /// The command kept running after the fault had healed, but did not work again.
+    /// The program kept running after the fault had healed, but did not work again.
     NoRecovery,
     UnreadPage(ApiAction),
     NoTimeout,
@@ -60,8 +60,8 @@ pub(crate) enum Cause {
 
 impl Cause {
     /// Returns the cause of a run's failure, or `None` if the run passed.
-    pub(crate) fn diagnose(run: &CommandRun, call: &PlannedCall, fault: Fault, usual: Leftovers) -> Option<Self> {
-        // A duplicate from a retry takes precedence, and always counts. Any other orphan counts only if the command
+    pub(crate) fn diagnose(run: &ProgramRun, call: &PlannedCall, fault: Fault, usual: Leftovers) -> Option<Self> {
+        // A duplicate from a retry takes precedence, and always counts. Any other orphan counts only if the program
         // succeeded, because otherwise its failure is the cause to report.
         let leftovers = Leftovers::of(run);
         if leftovers.orphans > usual.orphans
@@ -78,18 +78,18 @@ impl Cause {
             return Some(Self::of_failure(run, call, fault));
         }
 
-        // The command succeeded. A key that it knows of is extra only if it both created and kept more keys than usual,
+        // The program succeeded. A key that it knows of is extra only if it both created and kept more keys than usual,
         // so one that it cleaned up does not count. In an outage, a new key can be part of a failover.
         let has_extra_key = leftovers.keys_created > usual.keys_created && leftovers.keys_kept > usual.keys_kept;
         (has_extra_key && !fault.is_outage()).then_some(Self::ExtraKeyAfter(call.operation()))
     }
 
-    /// Returns why a command failed or exceeded the timeout. The first cause that fits wins.
-    fn of_failure(run: &CommandRun, call: &PlannedCall, fault: Fault) -> Self {
+    /// Returns why a program failed or exceeded the timeout. The first cause that fits wins.
+    fn of_failure(run: &ProgramRun, call: &PlannedCall, fault: Fault) -> Self {
         let operation = call.operation();
         let observations = &run.observations;
 
-        // These faults inject no error, so the command failed on the change itself.
+        // These faults inject no error, so the program failed on the change itself.
         match fault {
             Fault::ShortPage if observations.has_unread_page => return Self::UnreadPage(operation),
             Fault::ShortPage => return Self::ExpectsSinglePage,
@@ -119,7 +119,7 @@ impl Cause {
         }
     }
 
-    fn of_single_error(run: &CommandRun, operation: ApiAction) -> Self {
+    fn of_single_error(run: &ProgramRun, operation: ApiAction) -> Self {
         let calls = &run.observations.calls;
         let retry_of =
             |faulted: usize| (faulted + 1..calls.len()).find(|&later| calls[faulted].has_target_of(&calls[later]));
@@ -133,7 +133,7 @@ impl Cause {
     }
 
     /// Returns the verdict on a run for which [`Self::diagnose`] has returned this cause.
-    pub(crate) fn verdict(&self, run: &CommandRun) -> Verdict {
+    pub(crate) fn verdict(&self, run: &ProgramRun) -> Verdict {
         match self {
             Self::Duplicate(_) | Self::Orphan(_) | Self::ExtraKeyAfter(_) => Verdict::Duplicate,
             _ if run.has_timed_out() => Verdict::Hung,
@@ -142,7 +142,7 @@ impl Cause {
     }
 
     /// Returns the line of the test's own body that made the write behind this cause.
-    pub(crate) fn test_line<'r>(&self, run: &'r CommandRun) -> Option<&'r str> {
+    pub(crate) fn test_line<'r>(&self, run: &'r ProgramRun) -> Option<&'r str> {
         let calls = &run.observations.calls;
         let faulted = &calls[run.observations.faulted_call?];
         let call = match (self, faulted.depends_on) {
@@ -202,8 +202,8 @@ impl Cause {
         }
     }
 
-    /// Returns a paragraph that describes the fault, the command's reaction, and how to fix the command.
-    pub(crate) fn explanation(&self, run: &CommandRun, call: &PlannedCall, fault: Fault) -> String {
+    /// Returns a paragraph that describes the fault, the program's reaction, and how to fix the program.
+    pub(crate) fn explanation(&self, run: &ProgramRun, call: &PlannedCall, fault: Fault) -> String {
         let fault_description = describe_fault(call, fault);
 
         // Name the last error, unless it is the single injected one, which the fault's description already names.
@@ -216,7 +216,7 @@ impl Cause {
 
         let exit_description = match run.status {
             Some(_) if run.succeeded() => "The command reported success.".to_owned(),
-            // The command is a test suite, which has failed outside the test that got the fault.
+            // The program is a test suite, which has failed outside the test that got the fault.
             Some(_) if run.reports_success() => "The test that made the call passed.".to_owned(),
             Some(status) if status.success() => "A test failed, although the command exited with status 0.".to_owned(),
             Some(status) => format!("The command failed ({status})."),
@@ -235,7 +235,7 @@ impl Cause {
         )
     }
 
-    /// Returns advice on how to fix the command.
+    /// Returns advice on how to fix the program.
     fn advice(&self, fault: Fault) -> &'static str {
         match self {
             Self::Duplicate(operation) | Self::Orphan(operation) if *operation == Operation::CreateGrant => {
@@ -384,7 +384,7 @@ fn task(operation: ApiAction) -> &'static str {
     operation.name()
 }
 
-/// Returns advice for an error of the Region that the command failed over to.
+/// Returns advice for an error of the Region that the program failed over to.
 fn failover_advice(error: &str) -> &'static str {
     match error {
         "AccessDeniedException" => {

@@ -1,10 +1,10 @@
 //! Starts and stops the explorer's private cluster: `keyrum dev` in a child process.
 //!
-//! The *explorer* (`keyrum lab explore`) reruns a user's command with one fault at a time, and starts one cluster for
+//! The *explorer* (`keyrum lab explore`) reruns a user's program with one fault at a time, and starts one cluster for
 //! each parallel job. The child stops when its standard input closes, so it never outlives this process.
 //!
 //! A started cluster writes a *ready file*, which is JSON with its endpoint, its Regions and their nodes. The user's
-//! command gets a copy that names the explorer's own endpoint. Unless `--regions` fixes the list, a further Region
+//! program gets a copy that names the explorer's own endpoint. Unless `--regions` fixes the list, a further Region
 //! starts on *first use*, when a request first names it.
 
 use std::ffi::OsString;

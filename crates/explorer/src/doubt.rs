@@ -9,8 +9,8 @@ use crate::reported_error::FailedAssertion;
 /// The evidence that an unclear run lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// A command that reports no tests has failed.
-    PlainCommand,
+    /// A program that reports no tests has failed.
+    PlainProgram,
     /// A test was still running at the timeout.
     Timeout,
     /// A test or its runner has failed, and no error was reported.
@@ -93,7 +93,7 @@ impl Doubt {
     /// Returns a sentence that says what the explorer has seen.
     pub(crate) fn explanation(&self) -> String {
         match self.reason {
-            Reason::PlainCommand => "The command failed, and its exit status does not say why.".to_owned(),
+            Reason::PlainProgram => "The command failed, and its exit status does not say why.".to_owned(),
             Reason::Timeout => "The test exceeded --timeout in an outage, so it could not look for harm.".to_owned(),
             Reason::NoError => "The test or its runner failed without reporting an error.".to_owned(),
             Reason::NoCause => {
@@ -120,7 +120,7 @@ impl Doubt {
     pub(crate) fn remedy(&self) -> String {
         let Idioms { keep_cause, may_fail, invariant } = Idioms::of(self.language);
         match self.reason {
-            Reason::PlainCommand => {
+            Reason::PlainProgram => {
                 "If it checks nothing itself, pass --may-fail. If it is a test, use Keyrum's package \
                                      for Python, Node.js, Rust, Go or Java, or the test protocol."
                     .to_owned()

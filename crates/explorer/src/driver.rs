@@ -1,9 +1,9 @@
-//! Drives `keyrum lab explore`, which tests how a user's command, such as a test suite, copes with failing KMS calls.
+//! Drives `keyrum lab explore`, which tests how a user's program, such as a test suite, copes with failing KMS calls.
 //! `explore` in the crate's root creates the [`Explorer`].
 //!
 //! The exploration has three phases:
 //!
-//! 1. Run the command twice without faults. This is the *baseline*.
+//! 1. Run the program twice without faults. This is the *baseline*.
 //! 2. Run it once for each *case*, which is one fault injected at one of the baseline's KMS calls.
 //! 3. Do the same for the calls that appeared only under a fault, such as a Decrypt in a second Region during an outage
 //!    of the first. The case that leads to such a call is its *parent*, whose fault is injected again.
@@ -39,7 +39,7 @@ use crate::pattern::AcceptRule;
 use crate::plan::{PlannedCall, PlannedCase, Planner};
 use crate::runner::{CaseOutcome, CaseRunner};
 use crate::selectors;
-use crate::session::{CommandRun, ExploreSession, RunSettings, shell};
+use crate::session::{ExploreSession, ProgramRun, RunSettings, shell};
 use crate::verdict::{VerdictRules, verdict_before_run};
 
 /// The number of output lines shown for a failed run.
@@ -48,7 +48,7 @@ const LINES_SHOWN: usize = 6;
 /// The number of output lines shown for a failed run without faults, for which the report has no other evidence.
 const BASELINE_LINES_SHOWN: usize = 4 * LINES_SHOWN;
 
-/// A case that the command survived, and that may have led it to new calls.
+/// A case that the program survived, and that may have led it to new calls.
 struct Parent {
     case: PlannedCase,
     /// The calls of the case's run.
@@ -75,7 +75,7 @@ pub(crate) struct Explorer<'o> {
 impl<'o> Explorer<'o> {
     pub(crate) fn new(options: &'o ExploreOptions, accept_rules: Vec<AcceptRule>) -> Self {
         let project = options.project.as_ref().map(|file| file.display().to_string());
-        let result = Exploration { command: options.command_line(), project, ..Exploration::default() };
+        let result = Exploration { program: options.command_line(), project, ..Exploration::default() };
         Self { options, accept_rules, origins: Vec::new(), result }
     }
 
@@ -105,8 +105,8 @@ impl<'o> Explorer<'o> {
             return Ok(());
         }
 
-        // Only a replay, which names its call by ID, prints the command's output. Any other exploration may happen to
-        // have one case too, under which the command fails safely with a stack trace.
+        // Only a replay, which names its call by ID, prints the program's output. Any other exploration may happen to
+        // have one case too, under which the program fails safely with a stack trace.
         let is_named = |call: &Arc<PlannedCall>| options.calls.iter().any(|pattern| pattern.to_string() == call.id);
         let is_replay = cases == 1 && calls.iter().any(is_named);
 
@@ -157,7 +157,7 @@ impl<'o> Explorer<'o> {
         let first_new_row = self.result.calls.len();
         self.add_rows(calls);
 
-        // Pair each case with its row. Skip the *self-managed* calls, which the command itself counts or injects faults
+        // Pair each case with its row. Skip the *self-managed* calls, which the program itself counts or injects faults
         // into, so that another fault would break its test.
         let rows = (first_new_row..).zip(calls);
         let mut cases = Vec::new();
@@ -200,13 +200,13 @@ impl<'o> Explorer<'o> {
 
                 explorer.borrow_mut().record(row, &case, &outcome, progress);
                 progress.step();
-                // The command may test a separate, long-running service. If that stays broken, no other case can run.
+                // The program may test a separate, long-running service. If that stays broken, no other case can run.
                 if outcome.is_service_down {
                     return Err(Failure::from("the service did not recover; restart it, and --exclude the call"));
                 }
 
-                // A parent's fault must have been injected (not `NotReached`) and met by the command (not `NoEffect`).
-                // The command must exit successfully, but the case may have a finding, which must not hide those of the
+                // A parent's fault must have been injected (not `NotReached`) and met by the program (not `NoEffect`).
+                // The program must exit successfully, but the case may have a finding, which must not hide those of the
                 // calls that it leads to.
                 let had_effect =
                     !matches!(outcome.verdict, Verdict::NotReached | Verdict::NotInjected | Verdict::NoEffect);
@@ -220,9 +220,9 @@ impl<'o> Explorer<'o> {
         Ok(parents.into_iter().flatten().collect())
     }
 
-    /// Runs the `--setup` command, which prepares the starting state, and then the user's command twice without faults.
+    /// Runs the `--setup` program, which prepares the starting state, and then the user's program twice without faults.
     /// Returns those two runs, or `None` if there is nothing to explore, with the reason in `self.result`.
-    async fn run_baselines(&mut self, sessions: &mut [ExploreSession]) -> Result<Option<[CommandRun; 2]>, Failure> {
+    async fn run_baselines(&mut self, sessions: &mut [ExploreSession]) -> Result<Option<[ProgramRun; 2]>, Failure> {
         let options = self.options;
 
         // Prepare and save each session's starting state. Switch to `--role` last, as the set-up may create the role.
@@ -247,14 +247,14 @@ impl<'o> Explorer<'o> {
         output::print_stderr("keyrum: running the command twice without faults");
         let settings =
             RunSettings { timeout: options.timeout, check: options.check.as_deref(), ..RunSettings::default() };
-        let has_failed = |run: &CommandRun| !run.succeeded() || run.failed_check.is_some();
+        let has_failed = |run: &ProgramRun| !run.succeeded() || run.failed_check.is_some();
         // Use the last session: if the jobs' set-ups overwrite each other's files, the files now match that one.
-        let first = sessions[sessions.len() - 1].run(&options.command, settings).await?;
+        let first = sessions[sessions.len() - 1].run(&options.program, settings).await?;
         if has_failed(&first) {
             self.record_baseline_failure(&first, "The command fails without any fault");
             return Ok(None);
         }
-        // A *set-up call* is one that the command marks as only preparing a test. Such calls are not in `calls`.
+        // A *set-up call* is one that the program marks as only preparing a test. Such calls are not in `calls`.
         if first.observations.calls.is_empty() {
             self.result.baseline = Baseline::NoCalls;
             self.result.reasons.push(
@@ -265,8 +265,8 @@ impl<'o> Explorer<'o> {
             return Ok(None);
         }
 
-        // All jobs make the second run at once, which shows whether the command can run in parallel.
-        let runs = sessions.iter_mut().map(|session| session.run(&options.command, settings));
+        // All jobs make the second run at once, which shows whether the program can run in parallel.
+        let runs = sessions.iter_mut().map(|session| session.run(&options.program, settings));
         let mut runs = try_join_all(runs).await?;
         if let Some(failed) = runs.iter().find(|run| has_failed(run)) {
             let problem = match runs.len() {
@@ -286,7 +286,7 @@ impl<'o> Explorer<'o> {
         // The baseline has passed. Any job's run can serve as the second one.
         let second = runs.swap_remove(0);
         self.result.baseline = Baseline::Passed;
-        // A second run with at most half as many calls suggests that the command reused the work of the first run.
+        // A second run with at most half as many calls suggests that the program reused the work of the first run.
         if second.observations.calls.len() * 2 <= first.observations.calls.len() {
             self.result.notes.push(format!(
                 "The two runs without faults made {} and {} calls. If the command keeps state outside KMS, make it remove that \
@@ -299,7 +299,7 @@ impl<'o> Explorer<'o> {
     }
 
     /// Records why a run without faults failed. `result.baseline` stays at its default, which is `Failed`.
-    fn record_baseline_failure(&mut self, run: &CommandRun, problem: &str) {
+    fn record_baseline_failure(&mut self, run: &ProgramRun, problem: &str) {
         let (exit, output) = match (run.status, &run.failed_check) {
             (None, _) => ("it exceeded --timeout".to_owned(), &run.output),
             (Some(_), Some(output)) if run.succeeded() => ("the --check command failed".to_owned(), output),
@@ -393,7 +393,7 @@ impl<'o> Explorer<'o> {
     }
 
     /// Adds a case to the finding with the same cause, or to a new finding. Returns the finding's number.
-    fn add_to_finding(&mut self, cause: Cause, run: &CommandRun, call: &PlannedCall, fault: Fault) -> usize {
+    fn add_to_finding(&mut self, cause: Cause, run: &ProgramRun, call: &PlannedCall, fault: Fault) -> usize {
         let mut candidate = self.candidate_finding(&cause, run, call, fault);
         let test_line = cause.test_line(run);
         if let Some(line) = test_line {
@@ -415,7 +415,7 @@ impl<'o> Explorer<'o> {
     }
 
     /// Returns the finding that this case alone would make, with the next free number.
-    fn candidate_finding(&self, cause: &Cause, run: &CommandRun, call: &PlannedCall, fault: Fault) -> Finding {
+    fn candidate_finding(&self, cause: &Cause, run: &ProgramRun, call: &PlannedCall, fault: Fault) -> Finding {
         let check_output = match cause {
             Cause::CheckFailedAfter(_) => last_lines(run.failed_check.as_deref().unwrap_or_default(), LINES_SHOWN),
             _ => Vec::new(),
@@ -430,7 +430,7 @@ impl<'o> Explorer<'o> {
             cases: vec![format!("{} {fault}", call.id)],
             location: own_line(&run.output).filter(|_| !run.succeeded()),
             calls: calls_around_fault(&run.observations),
-            // The output of a successful command shows no failure, so none of it is included.
+            // The output of a successful program shows no failure, so none of it is included.
             output: last_lines(&run.output, if run.succeeded() { 0 } else { LINES_SHOWN }),
         }
     }
@@ -446,7 +446,7 @@ impl<'o> Explorer<'o> {
     /// Merges `candidate`, which has one case, into the finding at `index`.
     ///
     /// The case with the simplest fault, which sorts first, supplies the description, in whichever order the jobs
-    /// finish. For example, advice about connection errors would mislead if a 503 fails the command too.
+    /// finish. For example, advice about connection errors would mislead if a 503 fails the program too.
     fn merge_into_finding(&mut self, index: usize, mut candidate: Finding, candidate_origin: &FindingOrigin) {
         let origin = &mut self.origins[index];
         let finding = &mut self.result.findings[index];
@@ -545,9 +545,9 @@ fn lasting_faults_last(fault: Fault) -> Option<Fault> {
 /// with the lowest key. In order of importance:
 ///
 /// 1. Parents that exist without any flag come first, so that adding a flag does not change a call's parent. Suppose
-///    that only `burst` and `outage-refused` make the command fall back to another Region. The latter runs only with
+///    that only `burst` and `outage-refused` make the program fall back to another Region. The latter runs only with
 ///    `--check` or `--must-fail-over`, so the fallback is explored under `burst`, with or without those flags.
-/// 2. Outages come first, because they leave the command no way back to the call that failed.
+/// 2. Outages come first, because they leave the program no way back to the call that failed.
 /// 3. The fault and the ID break ties, so that the order in which the jobs finished does not matter.
 fn parent_priority(parent: &PlannedCase) -> (bool, bool, Fault, String) {
     let PlannedCase { call, fault } = parent;

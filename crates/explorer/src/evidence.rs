@@ -1,18 +1,18 @@
 //! Extracts the clues that help a user to find the code that failed under a fault.
 //!
-//! The explorer reruns the user's program, the *command*, and injects a fault into one KMS call of each *run*. A failed
-//! run yields three clues: an excerpt of its output ([`last_lines`]), the user's own line in a stack trace
-//! ([`own_line`]), and the calls around the fault ([`calls_around_fault`]). The `driver` module puts them into a
-//! *finding*, which reports all failed runs with one cause.
+//! The explorer reruns the user's program, and injects a fault into one KMS call of each *run*. A failed run yields
+//! three clues: an excerpt of its output ([`last_lines`]), the user's own line in a stack trace ([`own_line`]), and the
+//! calls around the fault ([`calls_around_fault`]). The `driver` module puts them into a *finding*, which reports all
+//! failed runs with one cause.
 //!
-//! The command can be in any language, so this module guesses from the usual formats of stack traces and test runners.
+//! The program can be in any language, so this module guesses from the usual formats of stack traces and test runners.
 
 use keyrum_lab::experiment::OutputLine;
 
 use crate::identity::ObservedCall;
 use crate::observations::RunObservations;
 use crate::reported_error::FailedAssertion;
-use crate::session::CommandRun;
+use crate::session::ProgramRun;
 
 /// The maximum number of characters shown of each output line.
 const LINE_CHARACTERS_MAX: usize = 300;
@@ -43,7 +43,7 @@ const EXTENSIONS: [&str; 9] = ["py", "js", "mjs", "cjs", "ts", "rs", "go", "rb",
 
 /// Returns where a run has failed, with up to `lines_max` lines of its output. This only helps the user to find the
 /// failure, and never affects a verdict.
-pub(crate) fn failure_in_output(run: &CommandRun, lines_max: usize) -> FailedAssertion {
+pub(crate) fn failure_in_output(run: &ProgramRun, lines_max: usize) -> FailedAssertion {
     FailedAssertion { location: own_line(&run.output), output: last_lines(&run.output, lines_max) }
 }
 

@@ -1,9 +1,9 @@
 //! The result of `keyrum lab explore` as data. The terminal output, HTML, JUnit, JSON and exit code all derive from it.
 //!
-//! The explorer runs the user's program, the *command*, many times, each time with a fault at one of its KMS calls. The
-//! result is a matrix with one row for each distinct call, however often the command repeats it, and one column for
-//! each fault. Each cell is a [`Case`] with a [`Verdict`]. For example, the cell for Decrypt and throttling reads `FAIL
-//! 1` if the command failed there, for the cause that finding 1 describes.
+//! The explorer runs the user's program many times, each time with a fault at one of its KMS calls. The result is a
+//! matrix with one row for each distinct call, however often the program repeats it, and one column for each fault.
+//! Each cell is a [`Case`] with a [`Verdict`]. For example, the cell for Decrypt and throttling reads `FAIL 1` if the
+//! program failed there, for the cause that finding 1 describes.
 //!
 //! Failed cases that have the same cause form one [`Finding`]. The `driver` fills in the [`Exploration`] as the cases
 //! finish.
@@ -29,34 +29,34 @@ use crate::usual_output::without_times_and_ids;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Verdict {
-    /// The command succeeded, and left no duplicate key or grant.
+    /// The program succeeded, and left no duplicate key or grant.
     Passed,
-    /// The command failed, and failed again in a confirming run.
+    /// The program failed, and failed again in a confirming run.
     Failed,
-    /// The command exceeded the timeout, and also failed in a confirming run.
+    /// The program exceeded the timeout, and also failed in a confirming run.
     Hung,
-    /// The command left a duplicate key or grant, and also failed in a confirming run.
+    /// The program left a duplicate key or grant, and also failed in a confirming run.
     Duplicate,
-    /// The user's `--check` command found harm, or a test reported a broken invariant (a condition that it requires
-    /// even when KMS fails), or the command ignored a failure or did not recover. A confirming run failed too.
+    /// The user's `--check` program found harm, or a test reported a broken invariant (a condition that it requires
+    /// even when KMS fails), or the program ignored a failure or did not recover. A confirming run failed too.
     Harm,
-    /// The command failed under a fault that it need not survive, such as a disabled key. There is evidence that the
+    /// The program failed under a fault that it need not survive, such as a disabled key. There is evidence that the
     /// failure was safe, and no sign of harm.
     FailedSafely,
-    /// The command failed safely or hung in a Region's outage, which `--must-fail-over` does not require it to survive.
+    /// The program failed safely or hung in a Region's outage, which `--must-fail-over` does not require it to survive.
     NoFailover,
-    /// The command failed in one run, but not in the confirming run.
+    /// The program failed in one run, but not in the confirming run.
     Flaky,
     /// There is no finding, but also no evidence that a failure was safe. The case's [`Doubt`] says what is missing.
     Unclear,
-    /// The fault was never injected, because the command did not make the call.
+    /// The fault was never injected, because the program did not make the call.
     NotReached,
-    /// The command made the call, but the explorer failed to inject the fault.
+    /// The program made the call, but the explorer failed to inject the fault.
     NotInjected,
-    /// The command made the call, but the fault changed nothing for it. For example, a key stayed in a transient state
-    /// for longer, but the command never saw that state.
+    /// The program made the call, but the fault changed nothing for it. For example, a key stayed in a transient state
+    /// for longer, but the program never saw that state.
     NoEffect,
-    /// The case was not run, because a fault would disturb the command: it looks for the call in the cluster's call
+    /// The case was not run, because a fault would disturb the program: it looks for the call in the cluster's call
     /// log, or injects its own fault into it.
     Skipped,
     /// The time budget ran out, or the explorer was interrupted.
@@ -125,7 +125,7 @@ pub(crate) struct Case {
     /// Whether the case did not pass and the user's `--accept` file lists it as a known failure.
     pub(crate) accepted: bool,
     /// Whether the case is `Unclear` and still lets the exploration pass, because an invariant or the `--check`
-    /// command has found no harm. True only with `--strict=false`.
+    /// program has found no harm. True only with `--strict=false`.
     pub(crate) tolerated: bool,
     /// The first of `findings`, which gave the case its verdict. The JSON report has both fields.
     pub(crate) finding: Option<usize>,
@@ -178,7 +178,7 @@ pub(crate) struct ExploredCall {
     pub(crate) id: String,
     /// A human-readable description that distinguishes the call from other calls of the same operation.
     pub(crate) detail: String,
-    /// How often a run without faults made the call, or 1 for a call that the command makes only under a fault.
+    /// How often a run without faults made the call, or 1 for a call that the program makes only under a fault.
     pub(crate) times: usize,
     /// The case for each fault that applies to the call.
     pub(crate) cases: BTreeMap<Fault, Case>,
@@ -204,9 +204,9 @@ pub(crate) struct Finding {
     pub(crate) location: Option<String>,
     /// The calls around the fault in the first case, with their outcomes.
     pub(crate) calls: Vec<String>,
-    /// The last lines that the command printed in the first case.
+    /// The last lines that the program printed in the first case.
     pub(crate) output: Vec<String>,
-    /// The last lines that the `--check` command printed in the first case, if it failed.
+    /// The last lines that the `--check` program printed in the first case, if it failed.
     pub(crate) check_output: Vec<String>,
     /// If the finding collects the cases of the test's own set-up, each of their causes as `FILE:LINE: TITLE`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -262,7 +262,7 @@ impl FailedAssertion {
     }
 }
 
-/// Marks lines as the command's output.
+/// Marks lines as the program's output.
 fn quoted(output: &[String]) -> Vec<String> {
     output.iter().map(|line| format!("| {line}")).collect()
 }
@@ -273,7 +273,7 @@ fn headed(heading: &str, lines: impl IntoIterator<Item = impl std::fmt::Display>
     headings.zip(lines).map(|(heading, line)| format!("{heading:7} {line}")).collect()
 }
 
-/// The outcome of the baseline, which consists of two runs of the command without faults.
+/// The outcome of the baseline, which consists of two runs of the program without faults.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Baseline {
@@ -282,15 +282,16 @@ pub(crate) enum Baseline {
     /// A run failed or did not finish.
     #[default]
     Failed,
-    /// The command succeeded, but made no call, or none to which a selected fault applies.
+    /// The program succeeded, but made no call, or none to which a selected fault applies.
     NoCalls,
 }
 
 /// The result of an exploration. Its fields, and those of the types in it, are also the format of the JSON report.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct Exploration {
-    /// The explored command.
-    pub(crate) command: String,
+    /// The explored program.
+    #[serde(rename = "command")]
+    pub(crate) program: String,
     /// The path of the project file, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) project: Option<String>,
@@ -311,7 +312,7 @@ pub(crate) struct Exploration {
     pub(crate) notes: Vec<String>,
     /// Each call pattern, fault and `--accept` entry that the user named, and whether it matched anything.
     pub(crate) selectors: BTreeMap<String, bool>,
-    /// The number of runs of the command.
+    /// The number of runs of the program.
     pub(crate) runs: usize,
     /// How many of these runs were forked from a process that had already imported pytest.
     pub(crate) forked_runs: usize,
@@ -354,9 +355,9 @@ impl Exploration {
         groups
     }
 
-    /// Returns whether a command that reports no tests has failed, so that a case is inconclusive without `--may-fail`.
+    /// Returns whether a program that reports no tests has failed, so that a case is inconclusive without `--may-fail`.
     pub(crate) fn lacks_may_fail(&self) -> bool {
-        let is_plain = |case: &Case| case.doubt.as_ref().is_some_and(|doubt| doubt.reason == Reason::PlainCommand);
+        let is_plain = |case: &Case| case.doubt.as_ref().is_some_and(|doubt| doubt.reason == Reason::PlainProgram);
         self.cases().any(|(_, _, case)| is_plain(case) && case.status() == Status::Inconclusive)
     }
 

@@ -1,8 +1,8 @@
 //! The faults that the explorer injects, with their names and descriptions for flags and reports. `plan` decides which
 //! of them apply to a call, `observations` how long each lasts, and the `interceptor` carries them out.
 //!
-//! The *command* is the user's program, and a *call* is one of its API requests. A *case* is one fault at one call. The
-//! report shows all cases in a *matrix*, and groups failed cases with the same cause into a *finding*.
+//! A *call* is one of the API requests of the user's program. A *case* is one fault at one call. The report shows all
+//! cases in a *matrix*, and groups failed cases with the same cause into a *finding*.
 
 use std::fmt;
 use std::str::FromStr;
@@ -74,13 +74,13 @@ impl Fault {
         matches!(self, Self::Outage | Self::OutageRefused)
     }
 
-    /// Returns whether the fault can outlast a correct client's retries or its timeout, so that the command may fail.
+    /// Returns whether the fault can outlast a correct client's retries or its timeout, so that the program may fail.
     pub fn is_lasting(self) -> bool {
         self.is_outage()
             || matches!(self, Self::KeyDisabled | Self::SessionExpired | Self::Burst | Self::Slow | Self::Silence)
     }
 
-    /// Returns whether the calls that the command makes only under this fault get cases too, which inject this fault,
+    /// Returns whether the calls that the program makes only under this fault get cases too, which inject this fault,
     /// their *parent*, as well as their own. A silence would make each of those cases wait, and the key behind a moved
     /// alias would look like a duplicate.
     pub(crate) fn can_be_parent(self) -> bool {

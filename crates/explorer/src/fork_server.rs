@@ -16,7 +16,7 @@
 //! ```
 //!
 //! The server and each child join the process group of their own [`Guard`], so they end with the explorer like any other
-//! command. A child waits for `go`, because it could otherwise join a group that its guard has just killed.
+//! program. A child waits for `go`, because it could otherwise join a group that its guard has just killed.
 
 use std::io::{self, Cursor};
 use std::os::fd::OwnedFd;
@@ -35,7 +35,7 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::command::Guard;
+use crate::process_group::Guard;
 
 /// How long to wait for a message that is due at once.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

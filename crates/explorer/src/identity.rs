@@ -1,7 +1,7 @@
-//! Recognizes the same KMS call in different runs of a user's program, the *command*. One *exploration* runs the
-//! command twice without faults (the *baseline* runs), and then many times with different faults.
+//! Recognizes the same KMS call in different runs of a user's program. One *exploration* runs the program twice without
+//! faults (the *baseline* runs), and then many times with different faults.
 //!
-//! For example, a command creates a key with the description `orders`, and encrypts with the contexts `item=item-0` and
+//! For example, a program creates a key with the description `orders`, and encrypts with the contexts `item=item-0` and
 //! `item=item-1`. The key's ID differs in every run. Both Encrypt calls have one *identity* in all runs: Encrypt in
 //! this Region, with a new key described as `orders` and the context `item=item-*`, after CreateKey. (This is not the
 //! glossary's identity.)
@@ -9,7 +9,7 @@
 //! Calls are identified by content, because their order changes with retries and thread scheduling. Trade-off: calls
 //! that differ only in random values or numbers count as one call. There are three steps:
 //!
-//! 1. The `interceptor` module, the command's endpoint, uses a [`RunTracker`] to make each request an [`ObservedCall`].
+//! 1. The `interceptor` module, the program's endpoint, uses a [`RunTracker`] to make each request an [`ObservedCall`].
 //! 2. The `plan` module computes the [`StableValues`]: the parameter values that occur in both baseline runs.
 //! 3. [`StableValues::identify`] blanks a call's other values, which leaves its [`CallIdentity`].
 //!
@@ -71,13 +71,13 @@ pub(crate) struct Exchange {
     pub(crate) data_hash: Option<Vec<u8>>,
     /// A number for the client's connection, if the client is an SDK that keeps it open.
     pub(crate) connection: Option<u64>,
-    /// The position of the first call since the command last reset the cluster. The calls of one test share it.
+    /// The position of the first call since the program last reset the cluster. The calls of one test share it.
     pub(crate) test_start: usize,
     /// The `FILE:LINE` of the call, if a test's own body made it, as opposed to the application.
     pub(crate) test_line: Option<String>,
     /// Whether the previous call was still in progress when this one arrived.
     pub(crate) overlaps: bool,
-    /// Whether the explorer must not inject a fault here. Either the command may have injected its own fault, or it has
+    /// Whether the explorer must not inject a fault here. Either the program may have injected its own fault, or it has
     /// read the cluster's list of received calls, for example to count them, and a fault would change that list.
     pub(crate) is_self_managed: bool,
     /// The fault that the call got.
@@ -137,12 +137,12 @@ impl ObservedCall {
 /// Tracks the keys, aliases and writes of one run, to resolve the keys and dependencies of later calls.
 ///
 /// Pass each request to [`Self::observe`], and then to [`Self::record_success`] if the cluster has executed it. Each
-/// run starts with a copy of the set-up command's tracker, on which [`Self::forget_creations`] has been called.
+/// run starts with a copy of the set-up program's tracker, on which [`Self::forget_creations`] has been called.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RunTracker {
     /// The CreateKey parameters of each key that the run created, by key ID.
     created: BTreeMap<String, Parameters>,
-    /// The IDs of all created keys, oldest first. The first are those of the *set-up command* (`--setup`), a separate
+    /// The IDs of all created keys, oldest first. The first are those of the *set-up program* (`--setup`), a separate
     /// program that runs once per exploration, and creates the state from which all runs start.
     key_order: Vec<String>,
     /// The key ID of each alias, by Region and name.
@@ -206,7 +206,7 @@ impl RunTracker {
         }
     }
 
-    /// Returns a name for a key that existed before the run. A key of the set-up command is numbered, because its ID
+    /// Returns a name for a key that existed before the run. A key of the set-up program is numbered, because its ID
     /// differs between explorations. `id` is not in `created`, so it is in `key_order` only if it is such a key.
     fn name_of_existing_key(&self, id: &str) -> String {
         match self.key_order.iter().position(|key| key == id) {
@@ -215,7 +215,7 @@ impl RunTracker {
         }
     }
 
-    /// Records a successful call. `position` is `None` for a call that the command has marked as only preparing a test.
+    /// Records a successful call. `position` is `None` for a call that the program has marked as only preparing a test.
     /// Such a call gets no fault, and its write counts as propagated.
     pub(crate) fn record_success(&mut self, position: Option<usize>, observed: &ObservedCall, response: &Value) {
         // Prefer the key in the response: CreateKey names none in its request, and an alias may have been unknown.
@@ -239,7 +239,7 @@ impl RunTracker {
         }
     }
 
-    /// Treats all keys created so far as having always existed. This follows the set-up command, which runs only once,
+    /// Treats all keys created so far as having always existed. This follows the set-up program, which runs only once,
     /// so there is no second run to show which of its CreateKey parameters are stable.
     pub(crate) fn forget_creations(&mut self) {
         self.created.clear();

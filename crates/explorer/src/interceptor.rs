@@ -1,6 +1,6 @@
-//! The endpoint that the user's program, the *command*, calls under `keyrum lab explore`. A *run* is one execution of
-//! that command, and `session` creates an interceptor for each. It forwards the run's requests to the cluster, and
-//! reports each call to [`RunObservations`], which decides whether the call gets a fault.
+//! The endpoint that the user's program calls under `keyrum lab explore`. A *run* is one execution of that program, and
+//! `session` creates an interceptor for each. It forwards the run's requests to the cluster, and reports each call to
+//! [`RunObservations`], which decides whether the call gets a fault.
 //!
 //! For example, with the fault `error-after` at CreateKey, [`Interceptor::handle_call`] records the call, learns that
 //! the fault is due, lets the cluster create the key, and responds with status 500. The SDK's retry passes unchanged.
@@ -70,10 +70,10 @@ struct SetupRequest {
     active: bool,
 }
 
-/// The command's request to reset the cluster. The session looks for duplicate keys and grants, and then restores a
+/// The program's request to reset the cluster. The session looks for duplicate keys and grants, and then restores a
 /// saved state.
 pub(crate) struct ResetRequest {
-    /// The handle of the command's own snapshot, or `None` for the state in which the run began.
+    /// The handle of the program's own snapshot, or `None` for the state in which the run began.
     pub(crate) snapshot: Option<String>,
     pub(crate) finished: oneshot::Sender<Result<(), HttpError>>,
 }
@@ -90,7 +90,7 @@ pub(crate) struct Interceptor {
     pub(crate) accounts: BTreeMap<String, String>,
     /// The start of the run, from which the observations measure time.
     pub(crate) started_at: Instant,
-    /// Passes the command's requests to reset the cluster to the session.
+    /// Passes the program's requests to reset the cluster to the session.
     pub(crate) resets: mpsc::UnboundedSender<ResetRequest>,
     pub(crate) observations: Mutex<RunObservations>,
     pub(crate) effects: Effects,
@@ -109,10 +109,10 @@ pub(crate) struct Effects {
     forwarded_faults: Arc<ApiFaults>,
     /// The cluster's real response to a listing that got the `short-page` fault.
     complete_page: Mutex<Option<Value>>,
-    /// The calls since the last reset, as the command saw them. The cluster's own log lacks the calls that the
+    /// The calls since the last reset, as the program saw them. The cluster's own log lacks the calls that the
     /// interceptor fails, and includes the operator's.
     log: CallLog,
-    /// Becomes true when the command has ended. No later call gets a fault.
+    /// Becomes true when the program has ended. No later call gets a fault.
     has_ended: watch::Sender<bool>,
 }
 
@@ -217,7 +217,7 @@ impl Interceptor {
 
     /// Decides how to treat a call, and adds it to the run unless it is a set-up call.
     fn choose_treatment(&self, observed: &ObservedCall) -> Treatment {
-        // Calls after the command's end, such as those of `--check`, are treated as set-up calls too.
+        // Calls after the program's end, such as those of `--check`, are treated as set-up calls too.
         let has_ended = *self.effects.has_ended.borrow();
         let mut observations = lock(&self.observations);
         let is_setup = observed.agent.contains(SETUP_AGENT) || has_ended || observations.is_in_setup();
@@ -341,15 +341,15 @@ impl Interceptor {
                 (mode.api_effect(), None)
             }
             Fault::Silence => {
-                // Withhold the response until the client gives up or the command ends.
+                // Withhold the response until the client gives up or the program ends.
                 self.log_sts_failure(call, NO_RESPONSE);
-                cancellable(self.command_end()).await;
+                cancellable(self.program_end()).await;
                 (ApiFaultEffect::Reset, None)
             }
             Fault::Slow => {
-                // Delay the response by `SLOW_DELAY`, or less if the client gives up or the command ends first.
+                // Delay the response by `SLOW_DELAY`, or less if the client gives up or the program ends first.
                 let response = self.execute(call).await;
-                let _ = cancellable(timeout(SLOW_DELAY, self.command_end())).await;
+                let _ = cancellable(timeout(SLOW_DELAY, self.program_end())).await;
                 return response;
             }
             // The lag has been active since the `HideWrite` call, so nothing remains to inject.
@@ -462,27 +462,27 @@ impl Interceptor {
         }
     }
 
-    /// Waits until the command has ended.
-    async fn command_end(&self) {
+    /// Waits until the program has ended.
+    async fn program_end(&self) {
         // This cannot fail, because the interceptor owns the sender.
         let _ = self.effects.has_ended.subscribe().wait_for(|has_ended| *has_ended).await;
     }
 
-    /// Stops injecting faults, and releases the calls that wait. Forgets the tests, so that one which the command has
+    /// Stops injecting faults, and releases the calls that wait. Forgets the tests, so that one which the program has
     /// left open does not block those of the check.
     pub(crate) fn end(&self) {
         lock(&self.observations).tests = TestReports::default();
         self.effects.has_ended.send_replace(true);
     }
 
-    /// Makes KMS healthy again before the user's `--check` command or a test's invariants are evaluated. A moved alias,
+    /// Makes KMS healthy again before the user's `--check` program or a test's invariants are evaluated. A moved alias,
     /// a rotation and a new primary stay.
     pub(crate) async fn heal(&self) {
         self.clear_fault().await;
         self.effects.forwarded_faults.clear(None);
         let disabled_keys = std::mem::take(&mut *lock(&self.effects.disabled_keys));
         for operator in disabled_keys {
-            // Ignore an error, because the command may have scheduled the key for deletion.
+            // Ignore an error, because the program may have scheduled the key for deletion.
             let _ = operator.call_on_key("EnableKey").await;
         }
     }
@@ -540,7 +540,7 @@ impl Interceptor {
         let mut cluster_fault = self.effects.cluster_fault.lock().await;
         if let Some(number) = cluster_fault.take() {
             lock(&self.observations).clear_transient();
-            // Ignore an error, because the command may have cleared all faults itself.
+            // Ignore an error, because the program may have cleared all faults itself.
             let _ = self.cluster.controller().heal(Some(number)).await;
             self.deliver_messages().await;
         }
@@ -548,7 +548,7 @@ impl Interceptor {
 
     /// Delivers all pending replication messages between the Regions.
     async fn deliver_messages(&self) {
-        // Delivery fails during a partition, whether the explorer or the command injected it.
+        // Delivery fails during a partition, whether the explorer or the program injected it.
         let _ = LocalCluster::at(self.cluster.data_dir.clone()).deliver_all().await;
     }
 
@@ -574,30 +574,31 @@ impl Interceptor {
         let acknowledge =
             |result: Result<(), HttpError>| hook_response(respond(result.map(|()| json!({ "status": "ok" }))));
         match (request.parts.method.as_str(), path) {
-            // The command reads the call log, for example to count its calls.
+            // The program reads the call log, for example to count its calls.
             ("GET", "/_keyrum/calls") => {
                 let mut observations = lock(&self.observations);
                 observations.mark_counted();
-                // Once the explorer has injected a fault, only its own log shows what the command saw. Until then,
-                // prefer the cluster's log, which knows more about the faults that the command has injected.
+                // Once the explorer has injected a fault, only its own log shows what the program saw. Until then,
+                // prefer the cluster's log, which knows more about the faults that the program has injected.
                 if observations.has_fault_since_reset() {
                     let filter = parse_call_filter(request.parts.uri.query().unwrap_or_default());
                     let list = filter.map(|filter| json!(self.effects.log.list(&filter)));
                     return hook_response(respond(list));
                 }
             }
-            // A test has failed. Its report has the same calls, in a form that cannot be taken for the command's output.
+            // A test has failed. Its report has the same calls, in a form that cannot be taken for the program's
+            // output.
             ("POST", "/_keyrum/diagnosis") => {
                 let report = async { Ok(json!(self.brief_report(parse_optional_body(&request.body)?).await?)) };
                 return hook_response(respond(report.await));
             }
             // The cluster does not see the calls that the explorer fails, so it cannot tell which faults were idle.
             ("POST", "/_keyrum/review") => return hook_response(respond(Ok(json!({ "notices": [] })))),
-            // The command injects or clears a fault of its own.
+            // The program injects or clears a fault of its own.
             (method @ ("POST" | "DELETE"), "/_keyrum/faults") => {
                 lock(&self.observations).has_own_fault = method == "POST"
             }
-            // The command marks the start or the end of set-up calls.
+            // The program marks the start or the end of set-up calls.
             ("POST", "/_keyrum/explore/setup") => {
                 let mark = |SetupRequest { active }| lock(&self.observations).has_setup_mark = active;
                 return acknowledge(parse_body(&request.body).map(mark));
@@ -607,9 +608,9 @@ impl Interceptor {
             ("POST", "/_keyrum/test/phase") => return hook_response(respond(self.enter_phase(&request.body).await)),
             ("POST", "/_keyrum/test/error") => return hook_response(respond(self.report_error(&request.body).await)),
             ("POST", "/_keyrum/test/end") => return hook_response(respond(self.end_test(&request.body).await)),
-            // The command resets the cluster, as a test suite without a package does between its tests.
+            // The program resets the cluster, as a test suite without a package does between its tests.
             ("POST", "/_keyrum/reset" | "/_localstack/state/reset") => return acknowledge(self.reset(None).await),
-            // The command waits for propagation or uses a snapshot, so a lag or a slow transition ends here.
+            // The program waits for propagation or uses a snapshot, so a lag or a slow transition ends here.
             ("POST", _) if path == "/_keyrum/settle" || path.starts_with("/_keyrum/snapshots") => {
                 self.clear_fault().await;
                 lock(&self.observations).tracker.mark_propagated();
@@ -617,7 +618,7 @@ impl Interceptor {
                     self.effects.log.clear();
                 }
             }
-            // The command advances time or steps through messages. It expects progress, so a slow transition ends.
+            // The program advances time or steps through messages. It expects progress, so a slow transition ends.
             ("POST", "/_keyrum/clock/advance" | "/_keyrum/step")
                 if lock(&self.observations).first_fault() == Some(Fault::SlowTransition) =>
             {

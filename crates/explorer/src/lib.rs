@@ -1,12 +1,12 @@
-//! The explorer (`keyrum lab explore`). It reruns a user's *command*, such as a test suite (not a state machine
-//! command), once for each of its KMS calls and each fault that can affect that call. Each such pair of a call and a
-//! fault is a *case*. See `docs/guides/explore.md`.
+//! The explorer (`keyrum lab explore`). It reruns a user's *program*, such as a test suite or a script, once for each
+//! of its KMS calls and each fault that can affect that call. Each such pair of a call and a fault is a *case*. See
+//! `docs/guides/explore.md`.
 //!
 //! For example, a script calls CreateKey once. In one case, the explorer executes that call but responds with status
 //! 500. The SDK retries, and the script succeeds, but two keys now exist. The explorer reports that as a *finding*.
 //!
-//! The `session` module runs the command against a private `keyrum dev` cluster, and restores its state before each
-//! run. The command's endpoint is the `interceptor`, which injects the run's fault. The `identity` module, which is
+//! The `session` module runs the program against a private `keyrum dev` cluster, and restores its state before each
+//! run. The program's endpoint is the `interceptor`, which injects the run's fault. The `identity` module, which is
 //! unrelated to IAM, recognizes the same call in different runs. The lab's recorder and its `left-behind` checker find
 //! duplicate keys and grants. The `driver` decides which cases to run, and groups the failures by `cause` into an
 //! `Exploration`.
@@ -16,14 +16,13 @@
 //!
 //! A run is normally a new process. For a pytest test, the `fork_server` saves the start of Python in most runs.
 //!
-//! No process outlives the explorer. The cluster, and a shell that leads the command's process group, each watch a pipe
+//! No process outlives the explorer. The cluster, and a shell that leads the program's process group, each watch a pipe
 //! from the explorer. They stop when that pipe closes, which also happens if the explorer is killed with SIGKILL.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod cause;
 mod cluster;
-mod command;
 mod dependency;
 mod distinct;
 mod doubt;
@@ -40,6 +39,7 @@ mod options;
 mod page;
 mod pattern;
 mod plan;
+mod process_group;
 mod properties;
 mod reported_error;
 mod rerun;
@@ -70,7 +70,7 @@ pub use fault::Fault;
 pub use options::ExploreOptions;
 pub use pattern::{CRYPTOGRAPHIC, CallPattern};
 
-/// Explores a command, prints the result and writes the requested reports. If `interrupted` completes first, reports
+/// Explores a program, prints the result and writes the requested reports. If `interrupted` completes first, reports
 /// the partial result.
 pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output = ()>) -> Result<ExitCode, Failure> {
     let started_at = Instant::now();

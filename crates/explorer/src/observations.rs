@@ -1,10 +1,10 @@
-//! Records the KMS calls of one run of the *command*, which here is the user's program under test, and decides which of
-//! them get a fault. The `interceptor` reports each call here and carries out the resulting [`Action`], and `verdict`
-//! reads the record afterwards. This module performs no I/O.
+//! Records the KMS calls of one run of the user's program, and decides which of them get a fault. The `interceptor`
+//! reports each call here and carries out the resulting [`Action`], and `verdict` reads the observations afterwards.
+//! This module performs no I/O.
 //!
 //! For example, a run has the fault `stale-read` at an Encrypt that follows EnableKey.
 //! [`RunObservations::record_and_decide`] returns `HideWrite` for EnableKey, and `Inject` for the Encrypt and its
-//! immediate retries. Once the command has paused for [`TRANSIENT_WAIT`], the fault is over, and the next retry gets
+//! immediate retries. Once the program has paused for [`TRANSIENT_WAIT`], the fault is over, and the next retry gets
 //! `Forward`.
 //!
 //! A *case* is one fault at one planned call. Some calls, such as those of a fallback, occur only after another case's
@@ -12,7 +12,7 @@
 //!
 //! The interceptor reports a call in this order. A *set-up call*, which only prepares a test, has only step 3.
 //!
-//! 1. [`RunObservations::advance_transient`], when the call arrives, may end a fault that the command has waited out.
+//! 1. [`RunObservations::advance_transient`], when the call arrives, may end a fault that the program has waited out.
 //! 2. [`RunObservations::record_and_decide`] gives the call its *position*, which is its index in the run's calls.
 //! 3. [`RunObservations::look_for_transient_state`] examines the cluster's response, if the cluster executes the call.
 //! 4. [`RunObservations::end_call`] records the outcome that the client receives.
@@ -38,16 +38,16 @@ use crate::test_reports::TestReports;
 pub(crate) const SLOW_DELAY: Duration = Duration::from_secs(3);
 
 /// A *transient* is a fault that waiting cures: a stale read, or a *slow transition*, which holds a resource in a
-/// transient state such as `Creating`. It ends once a call has met it, and the command has then paused this long in
+/// transient state such as `Creating`. It ends once a call has met it, and the program has then paused this long in
 /// total.
 const TRANSIENT_WAIT: Duration = Duration::from_millis(200);
-/// A transient also ends after this many calls, because the command may be waiting for something that it prevents.
+/// A transient also ends after this many calls, because the program may be waiting for something that it prevents.
 const TRANSIENT_CALLS_MAX: usize = 50;
 
 /// A *burst* throttles calls until the SDK has run out of retries. It fails at most this many calls, not counting those
 /// retries, which suffices to open most circuit breakers.
 const BURST_CALLS_MAX: usize = 5;
-/// A burst heals if the command pauses this much longer than it does without faults.
+/// A burst heals if the program pauses this much longer than it does without faults.
 const BURST_PAUSE: Duration = Duration::from_millis(200);
 /// For how long a burst fails new calls, and the retries of each call. The SDKs' default retries take at most 15 s.
 const BURST_DURATION_MAX: Duration = Duration::from_secs(20);
@@ -126,23 +126,23 @@ pub(crate) struct RunObservations {
     pub(crate) injection_error: Option<String>,
     /// Why the fault turned out not to apply, for example because the key cannot be rotated.
     pub(crate) inapplicable: Option<&'static str>,
-    /// Whether the `short-page` fault returned an empty first page, and the command has yet to request the next one.
+    /// Whether the `short-page` fault returned an empty first page, and the program has yet to request the next one.
     pub(crate) has_unread_page: bool,
-    /// The time from which the run's timeout counts. Delays that a fault forces on the command move it.
+    /// The time from which the run's timeout counts. Delays that a fault forces on the program move it.
     pub(crate) timeout_start: Duration,
     /// The keys, aliases and writes of the run.
     pub(crate) tracker: RunTracker,
-    /// The number of keys whose creation was acknowledged to the command.
+    /// The number of keys whose creation was acknowledged to the program.
     pub(crate) keys_created: usize,
-    /// The number of keys that the command scheduled for deletion.
+    /// The number of keys that the program scheduled for deletion.
     pub(crate) keys_discarded: usize,
-    /// Whether the command has marked its calls as set-up calls through `/_keyrum/explore/setup`.
+    /// Whether the program has marked its calls as set-up calls through `/_keyrum/explore/setup`.
     pub(crate) has_setup_mark: bool,
-    /// Whether the command has injected a fault through the cluster's API, and has not cleared it since.
+    /// Whether the program has injected a fault through the cluster's API, and has not cleared it since.
     pub(crate) has_own_fault: bool,
-    /// What Keyrum's client library in the command has reported about its tests.
+    /// What Keyrum's client library in the program has reported about its tests.
     pub(crate) tests: TestReports,
-    /// The position of the first call since the last *reset*, with which the command clears the cluster between tests.
+    /// The position of the first call since the last *reset*, with which the program clears the cluster between tests.
     test_start: usize,
     /// When the last call arrived or ended.
     last_activity: Duration,
@@ -155,7 +155,7 @@ pub(crate) struct RunObservations {
 /// 1. *Pending* (no `first_hit`): it counts the occurrences of the planned call. A stale read also turns on
 ///    `is_lagging` at the write that it hides, and cannot begin without that.
 /// 2. *Active* (from `first_hit` on): [`Self::lasts`] decides which later calls get it too, which may be none. A
-///    transient adds up the command's pauses in `waited`, once a call has met it.
+///    transient adds up the program's pauses in `waited`, once a call has met it.
 /// 3. *Over* (`is_over`): no call gets it again. A reset ends any active fault. A transient also ends in
 ///    `advance_transient` or `clear_transient`.
 #[derive(Clone)]
@@ -171,7 +171,7 @@ struct FaultState {
     last_hit_at: Duration,
     /// Whether the cluster's `lag` fault is on. It produces the stale read, by hiding new writes.
     is_lagging: bool,
-    /// How long the command has paused since it met the transient, or `None` if it has not met it yet.
+    /// How long the program has paused since it met the transient, or `None` if it has not met it yet.
     waited: Option<Duration>,
     /// Whether the fault has ended, so that no later call gets it.
     is_over: bool,
@@ -186,7 +186,7 @@ struct Invocation {
 }
 
 impl RunObservations {
-    /// Returns the initial state of a run. `tracker` holds the aliases that the set-up command created.
+    /// Returns the initial state of a run. `tracker` holds the aliases that the set-up program created.
     pub(crate) fn new(tracker: RunTracker, case: Option<&PlannedCase>) -> Self {
         let parent = case.and_then(|case| case.call.parent.as_ref());
         let state = |case: &PlannedCase| FaultState {
@@ -218,7 +218,7 @@ impl RunObservations {
         self.faults.first().and_then(|state| state.first_hit)
     }
 
-    /// Returns whether the command is now making set-up calls, which never get a fault.
+    /// Returns whether the program is now making set-up calls, which never get a fault.
     pub(crate) fn is_in_setup(&self) -> bool {
         self.has_setup_mark || self.tests.is_in_setup()
     }
@@ -274,7 +274,7 @@ impl RunObservations {
     /// Records a call that is not a set-up call, and decides how to treat it.
     pub(crate) fn record_and_decide(&mut self, mut call: ObservedCall) -> Action {
         call.exchange.test_start = self.test_start;
-        // The explorer skips the cases of a *self-managed* call, because its faults would disturb the command's test.
+        // The explorer skips the cases of a *self-managed* call, because its faults would disturb the program's test.
         call.exchange.is_self_managed = self.has_own_fault;
         call.exchange.overlaps = self.calls.last().is_some_and(|last| last.exchange.calls_at_end.is_none());
         self.calls.push(call);
@@ -338,7 +338,7 @@ impl RunObservations {
         error.code() == "DisabledException" && self.faults.iter().any(has_disabled)
     }
 
-    /// Returns whether a response shows the transient state of an active slow transition, and records it if the command
+    /// Returns whether a response shows the transient state of an active slow transition, and records it if the program
     /// has thereby met the fault. `position` is that of the response's call, or `None` for a set-up call.
     pub(crate) fn look_for_transient_state(
         &mut self,
@@ -361,7 +361,7 @@ impl RunObservations {
             || position.is_none() && body.get("__type").is_some();
         // Neither a set-up call nor the call that began the transition counts as meeting it.
         if is_shown && position.is_some_and(|position| position != first_hit) {
-            // The command's pauses count from now on.
+            // The program's pauses count from now on.
             state.waited.get_or_insert_default();
             self.saw_transient_state = true;
         }
@@ -377,7 +377,7 @@ impl RunObservations {
         }
     }
 
-    /// Records that the command has read the cluster's list of calls, for example to count them. A fault would change
+    /// Records that the program has read the cluster's list of calls, for example to count them. A fault would change
     /// that list, so the calls since the last reset become *self-managed*, which means that their cases are skipped.
     pub(crate) fn mark_counted(&mut self) {
         for call in &mut self.calls[self.test_start..] {
@@ -385,7 +385,7 @@ impl RunObservations {
         }
     }
 
-    /// Records that the command has reset the cluster, which ends every fault that has begun.
+    /// Records that the program has reset the cluster, which ends every fault that has begun.
     pub(crate) fn reset(&mut self) {
         for state in &mut self.faults {
             state.is_lagging = false;
@@ -454,7 +454,7 @@ impl FaultState {
         self.first_hit.filter(|_| !self.is_over)
     }
 
-    /// Decides how this fault treats the last of `calls`. Moves `timeout_start` if the fault makes the command wait.
+    /// Decides how this fault treats the last of `calls`. Moves `timeout_start` if the fault makes the program wait.
     fn decide(&mut self, calls: &[ObservedCall], timeout_start: &mut Duration) -> Action {
         let fault = self.case.fault;
         let call = &calls[calls.len() - 1];
@@ -491,7 +491,7 @@ impl FaultState {
         }
         self.last_hit_at = now;
         match fault {
-            // The command has now met the stale read, so start counting its pauses.
+            // The program has now met the stale read, so start counting its pauses.
             Fault::StaleRead => self.waited = self.waited.or(Some(Duration::ZERO)),
             // The SDK's next backoff can be as long as all earlier ones together.
             Fault::Burst => *timeout_start = now + retried_since.unwrap_or_default(),
@@ -626,7 +626,7 @@ mod tests {
 
     /// Catches a stale read that an immediate retry cures, and one that waiting does not cure.
     #[test]
-    fn a_stale_read_lasts_until_the_command_has_waited() {
+    fn a_stale_read_lasts_until_the_program_has_waited() {
         let calls = [
             (Operation::EnableKey, "a", 0),
             (Operation::Encrypt, "b", 900),

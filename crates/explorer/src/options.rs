@@ -1,8 +1,8 @@
 //! The settings of `keyrum lab explore`, which the `keyrum` binary fills in from the flags.
 //!
-//! The explorer reruns the user's program, the *command*, against a private `keyrum dev` cluster, whose state it
-//! restores before each run. Each run tests one *case*, which is one fault at one KMS call. This module also builds two
-//! command lines from the settings: the one that starts that cluster, and the one that replays a case.
+//! The explorer reruns the user's program against a private `keyrum dev` cluster, whose state it restores before each
+//! run. Each run tests one *case*, which is one fault at one KMS call. This module also builds two command lines from
+//! the settings: the one that starts that cluster, and the one that replays a case.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ use crate::rerun;
 #[derive(Debug, Clone, Default)]
 #[expect(missing_docs, reason = "the command line describes the fields")]
 pub struct ExploreOptions {
-    pub command: Vec<OsString>,
+    pub program: Vec<OsString>,
     pub setup: Option<String>,
     pub check: Option<String>,
     pub role: Option<SessionRequest>,
@@ -89,7 +89,7 @@ impl ExploreOptions {
         arguments.find_map(|argument| argument.to_str()?.strip_prefix("--service-calls")).map(is_true).into()
     }
 
-    /// Returns whether the command is a client of a service that keeps running between the runs. A fixed `--port`
+    /// Returns whether the program is a client of a service that keeps running between the runs. A fixed `--port`
     /// implies that, because such a service must know the endpoint in advance.
     pub(crate) fn has_service(&self) -> bool {
         self.port.is_some_and(|port| port != 0)
@@ -99,7 +99,7 @@ impl ExploreOptions {
     /// a service is timed with new processes, so its client is never forked.
     pub(crate) fn fork_launcher(&self) -> Option<Vec<OsString>> {
         let may_fork = cfg!(target_os = "linux") && !self.no_fork && !self.has_service();
-        rerun::launcher(&self.command).filter(|_| may_fork)
+        rerun::launcher(&self.program).filter(|_| may_fork)
     }
 
     /// Returns whether the flags select a fault. An explicit `--fault` list overrides every reason to leave one out.
@@ -113,16 +113,16 @@ impl ExploreOptions {
         !self.skip_faults.contains(&fault) && !outlives_run
     }
 
-    /// Returns the user's command, quoted for a shell.
+    /// Returns the user's program, quoted for a shell.
     pub(crate) fn command_line(&self) -> String {
-        let words: Vec<String> = self.command.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
+        let words: Vec<String> = self.program.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
         words.join(" ")
     }
 
     /// Returns the command line that runs only one case. If its call appears only under another fault, as a call to a
     /// second Region does during an outage, that other case is its `parent`, and runs too.
     pub(crate) fn replay_command(&self, call: &str, fault: Fault, parent: Option<(&str, Fault)>) -> String {
-        // Repeat the flags that define the cluster and the command's environment.
+        // Repeat the flags that define the cluster and the program's environment.
         let mut flags: Vec<String> = self.replay_flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
         flags.extend(self.dev_args.iter().map(|argument| format!("--dev-arg={}", argument.to_string_lossy())));
         flags.extend(self.forward.iter().map(|url| format!("--forward={url}")));

@@ -1,19 +1,19 @@
 //! Builds the response of the `short-page` fault, which detects a program that reads only the first page of a list. KMS
 //! may return fewer items than a request's limit, so only `Truncated` tells whether a list is complete. The
-//! `interceptor` sends this response to the *command*, which here is the user's program under test.
+//! `interceptor` sends this response to the user's program.
 //!
 //! The short page has no items. For ListKeys, it is `{"Keys": [], "Truncated": true}` with [`MARKER`] as `NextMarker`.
-//! A command that searches a list must then continue, wherever its item is, and receives the complete page next.
+//! A program that searches a list must then continue, wherever its item is, and receives the complete page next.
 
 use serde_json::{Value, json};
 
-/// The marker with which the command requests the items that the short page left out.
+/// The marker with which the program requests the items that the short page left out.
 pub(crate) const MARKER: &str = "keyrum-explore-next-page";
 
 /// A request with at most this limit probably wants only a sample, as a health check does.
 const SAMPLE_LIMIT_MAX: u64 = 10;
 
-/// Returns whether a response is the first page of a list that the command should read completely, and has items.
+/// Returns whether a response is the first page of a list that the program should read completely, and has items.
 pub(crate) fn can_shorten(input: &Value, response: &Value) -> bool {
     /// The request members that continue a list, or select a single item.
     const NARROWING_MEMBERS: [&str; 4] = ["Marker", "GrantId", "CustomKeyStoreId", "CustomKeyStoreName"];

@@ -1,10 +1,10 @@
 //! Decides which faults `keyrum lab explore` injects at which calls. The `driver` runs the resulting *cases*, each of
 //! which is one fault at one call.
 //!
-//! For example, the user's program (the *command*) calls Encrypt ten times in a loop. That is one [`DistinctCall`] with
-//! ten [`Occurrence`]s. The first gets every fault that applies, such as `throttle`, but not `error-after`, which is
-//! for writes. The second gets only `key-disabled`, `burst` and `outage`. The other eight get none. Each occurrence
-//! with faults becomes a [`PlannedCall`], which the report shows as a row with a column for each fault.
+//! For example, the user's program calls Encrypt ten times in a loop. That is one [`DistinctCall`] with ten
+//! [`Occurrence`]s. The first gets every fault that applies, such as `throttle`, but not `error-after`, which is for
+//! writes. The second gets only `key-disabled`, `burst` and `outage`. The other eight get none. Each occurrence with
+//! faults becomes a [`PlannedCall`], which the report shows as a row with a column for each fault.
 //!
 //! This module chooses the occurrences and their IDs, and `faults` chooses the faults of one occurrence.
 //!
@@ -60,12 +60,12 @@ pub(crate) struct PlannedCall {
     pub(crate) loop_duration: Duration,
     /// Whether the call succeeded in that run.
     pub(crate) usually_succeeds: bool,
-    /// Whether the call is *self-managed*: the command counts it, or injects its own fault into it. Its cases are
+    /// Whether the call is *self-managed*: the program counts it, or injects its own fault into it. Its cases are
     /// skipped.
     pub(crate) is_self_managed: bool,
     /// The earlier write that the `stale-read` fault hides from this call, as if it had not propagated yet.
     pub(crate) hidden_write: Option<CallIdentity>,
-    /// The case without which the command does not make this call.
+    /// The case without which the program does not make this call.
     pub(crate) parent: Option<PlannedCase>,
     pub(crate) faults: Vec<Fault>,
 }
@@ -159,7 +159,7 @@ impl<'r> Planner<'r> {
         let first_test = occurrences[0].call().exchange.test_start;
 
         // A failure in the middle of a loop can do different harm than one at its start. Explore that for cryptographic
-        // calls, and for all calls if the user has a `--check` command that looks for harm.
+        // calls, and for all calls if the user has a `--check` program that looks for harm.
         let explores_middle =
             self.options.check.is_some() || properties(call.matcher.identity.operation).is_cryptographic();
 
@@ -191,7 +191,7 @@ impl<'r> Planner<'r> {
     }
 
     /// Plans the second level: returns the rows of the selected calls that are new in a run of the case `parent`, such
-    /// as a fallback to another Region. A call that failed did not help the command to recover, and is left out.
+    /// as a fallback to another Region. A call that failed did not help the program to recover, and is left out.
     pub(crate) fn calls_after(&mut self, parent: &PlannedCase, run: &[ObservedCall]) -> Vec<Arc<PlannedCall>> {
         let mut planned = Vec::new();
         let succeeded = run.iter().enumerate().filter(|(_, call)| call.exchange.succeeded);

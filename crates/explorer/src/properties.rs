@@ -1,11 +1,11 @@
 //! A table of what the explorer must know about each API operation, to choose faults for its calls and to judge the
 //! results. For example, ReplicateKey starts a transition, so the `plan` module gives it the `slow-transition` fault.
-//! It is also an *essential write*, so the `verdict` module reports a command that ignores its failure.
+//! It is also an *essential write*, so the `verdict` module reports a program that ignores its failure.
 //!
 //! The table has no wildcard, so a new operation of KMS or STS does not compile until it has a row.
 //!
-//! A *transition* is a temporary state, such as `Creating`. The *command* is the user's program under test, and a *row*
-//! is one operation's [`Properties`]. Both differ from the glossary.
+//! A *transition* is a temporary state, such as `Creating`. A *row* is one operation's [`Properties`]. Both differ from
+//! the glossary.
 
 use keyrum_server::ApiAction::{self, Iam, Kms, Sts, Tagging};
 use keyrum_server::sts::StsAction::*;
@@ -60,7 +60,7 @@ pub(crate) struct Properties {
     pub(crate) starts_transition: bool,
     /// Whether only the primary of a multi-Region key accepts the operation.
     pub(crate) needs_primary: bool,
-    /// Whether a command that calls the operation manages or watches key rotation itself.
+    /// Whether a program that calls the operation manages or watches key rotation itself.
     pub(crate) concerns_rotation: bool,
     /// Whether the operation is a write whose failure a program must not ignore.
     pub(crate) is_essential_write: bool,
@@ -122,7 +122,7 @@ pub(crate) fn properties(action: ApiAction) -> Properties {
         Kms(TagResource) => does(Work::Writes(Change::Tags)),
         Kms(UntagResource) => writes(Change::Tags),
         Kms(ReplicateKey) => writes(Change::Family).transition().on_primary(),
-        // This lacks `on_primary`, which only selects `primary-moved`. A command that moves primaries never gets that.
+        // This lacks `on_primary`, which only selects `primary-moved`. A program that moves primaries never gets that.
         Kms(UpdatePrimaryRegion) => writes(Change::Family).transition(),
         Kms(EnableKeyRotation | DisableKeyRotation) => writes(Change::RotationStatus).on_primary().rotation(),
         Kms(RotateKeyOnDemand) => writes(Change::Background).transition().on_primary().rotation(),

@@ -20,7 +20,7 @@ const MESSAGE_LINES_MAX: usize = 20;
 /// The most characters of each such line.
 const LINE_CHARACTERS_MAX: usize = 1000;
 
-/// The assertion or other statement at which a test or a command has failed.
+/// The assertion or other statement at which a test or a program has failed.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct FailedAssertion {
     /// The statement's `FILE:LINE`.

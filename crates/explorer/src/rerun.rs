@@ -1,7 +1,7 @@
 //! Recognizes a *rerun*: the command with which `pytest --keyrum-explore` has the explorer repeat one test.
 //!
 //! The test has already passed in a normal pytest run, in which its fixture pointed the KMS clients at a cluster. A
-//! rerun must behave in the same way, so it does not get the AWS variables that the explorer sets for other commands.
+//! rerun must behave in the same way, so it does not get the AWS variables that the explorer sets for other programs.
 //! For example, `AWS_ENDPOINT_URL` would send S3 requests to Keyrum, although the test mocks S3 with moto.
 
 use std::env::var_os;
@@ -13,14 +13,14 @@ use tokio::process::Command;
 /// The option of Keyrum's pytest plugin that marks a rerun. It is also part of the command that replays a case.
 const RERUN_OPTION: &str = "--keyrum-rerun";
 
-/// Returns whether a command is a rerun.
-pub(crate) fn is_rerun(command: &[OsString]) -> bool {
-    command.iter().any(|word| word == RERUN_OPTION)
+/// Returns whether a program is a rerun.
+pub(crate) fn is_rerun(program: &[OsString]) -> bool {
+    program.iter().any(|word| word == RERUN_OPTION)
 }
 
 /// Returns the command line of the fork server for a rerun that starts with `PYTHON -m pytest`.
-pub(crate) fn launcher(command: &[OsString]) -> Option<Vec<OsString>> {
-    match command {
+pub(crate) fn launcher(program: &[OsString]) -> Option<Vec<OsString>> {
+    match program {
         [python, flag, module, arguments @ ..] if flag == "-m" && module == "pytest" && is_rerun(arguments) => {
             Some([&[python.clone(), flag.clone(), "keyrum._launcher".into()][..], arguments].concat())
         }

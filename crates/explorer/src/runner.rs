@@ -1,15 +1,15 @@
-//! Runs one *case* for the `driver`: it executes the *command*, which here is the user's program under test, with one
-//! fault at one of its KMS calls. An example is status 500 in response to its CreateKey.
+//! Runs one *case* for the `driver`: it executes the user's program with one fault at one of its KMS calls. An example
+//! is status 500 in response to its CreateKey.
 //!
-//! A case can take several runs of the command. The runner repeats it until the command reaches the call, and once more
-//! to confirm a failure. If the command is a client of a *service* that keeps running between the runs (`--port`), it
+//! A case can take several runs of the program. The runner repeats it until the program reaches the call, and once more
+//! to confirm a failure. If the program is a client of a *service* that keeps running between the runs (`--port`), it
 //! also waits after each run until that service works again.
 //!
-//! The first run of a case is *forked* if the command is a pytest test with a `fork_server`. Every further run is a new
+//! The first run of a case is *forked* if the program is a pytest test with a `fork_server`. Every further run is a new
 //! process, and forking ends as soon as it is seen to change a result.
 //!
 //! A *verdict* is the result of a case, and its *causes* say why it failed. *Harm* is damage beyond a mere failure of
-//! the command, such as a failed `--check`. A *baseline* is a run without faults. Some calls, such as a cleanup, occur
+//! the program, such as a failed `--check`. A *baseline* is a run without faults. Some calls, such as a cleanup, occur
 //! only after another case's fault. That other case is the call's *parent*.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ use crate::fault::Fault;
 use crate::identity::StableValues;
 use crate::pattern::AcceptRule;
 use crate::plan::PlannedCase;
-use crate::session::{CommandRun, ExploreSession, RunSettings};
+use crate::session::{ExploreSession, ProgramRun, RunSettings};
 use crate::verdict::VerdictRules;
 
 /// The default timeout of a run is this, plus [`TIMEOUT_FACTOR`] times the slower baseline.
@@ -50,7 +50,7 @@ pub(crate) struct CaseRunner<'o> {
     pub(crate) accepted: &'o [AcceptRule],
     /// The duration of the slower run without faults.
     pub(crate) usual_duration: Duration,
-    /// Whether to print the command's output, as a replay does.
+    /// Whether to print the program's output, as a replay does.
     pub(crate) echo_output: bool,
 }
 
@@ -64,9 +64,9 @@ pub(crate) struct CaseOutcome {
     pub(crate) doubt: Option<Doubt>,
     /// Whether the verdict is `Unclear`, and still lets the exploration pass.
     pub(crate) tolerated: bool,
-    /// Whether the service behind the command still fails without faults, so that no other case can run.
+    /// Whether the service behind the program still fails without faults, so that no other case can run.
     pub(crate) is_service_down: bool,
-    pub(crate) run: CommandRun,
+    pub(crate) run: ProgramRun,
 }
 
 impl CaseOutcome {
@@ -92,7 +92,7 @@ impl CaseRunner<'_> {
     pub(crate) async fn try_forking(
         &self,
         session: &mut ExploreSession,
-        baselines: [&CommandRun; 2],
+        baselines: [&ProgramRun; 2],
     ) -> Result<(), Failure> {
         let Some(launcher) = self.rules.options.fork_launcher() else {
             return Ok(());
@@ -108,7 +108,7 @@ impl CaseRunner<'_> {
         // Compare the calls by their *shapes*, which omit the values that differ from run to run.
         let [first, second] = baselines;
         let stable_values = StableValues::from_baselines(&first.observations.calls, &second.observations.calls);
-        let shapes = |run: &CommandRun| -> BTreeSet<_> {
+        let shapes = |run: &ProgramRun| -> BTreeSet<_> {
             run.observations.calls.iter().map(|call| stable_values.shape(call)).collect()
         };
         if forked.succeeded() && forked.failed_check.is_none() && shapes(&forked) == shapes(second) {
@@ -158,7 +158,7 @@ impl CaseRunner<'_> {
         Ok(first)
     }
 
-    /// Runs the command with the fault, and repeats that until the command reaches the case's call.
+    /// Runs the program with the fault, and repeats that until the program reaches the case's call.
     async fn run_until_reached(
         &self,
         session: &mut ExploreSession,
@@ -184,7 +184,7 @@ impl CaseRunner<'_> {
             let forked = if may_fork { session.run_forked(settings).await? } else { None };
             let run = match forked {
                 Some(run) => run,
-                None => session.run(&options.command, settings).await?,
+                None => session.run(&options.program, settings).await?,
             };
             let (mut verdict, mut causes) = self.rules.verdict(&run, case);
             let is_service_down = options.has_service() && !self.recovers(session).await?;
@@ -212,12 +212,12 @@ impl CaseRunner<'_> {
         }
     }
 
-    /// Runs the command without faults until it succeeds, and returns whether it did so within the timeout.
+    /// Runs the program without faults until it succeeds, and returns whether it did so within the timeout.
     async fn recovers(&self, session: &mut ExploreSession) -> Result<bool, Failure> {
         let started_at = Instant::now();
         let timeout = self.ordinary_timeout();
         let settings = RunSettings { timeout: Some(timeout), ..RunSettings::default() };
-        while !session.run(&self.rules.options.command, settings).await?.succeeded() {
+        while !session.run(&self.rules.options.program, settings).await?.succeeded() {
             if started_at.elapsed() > timeout {
                 return Ok(false);
             }

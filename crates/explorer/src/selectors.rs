@@ -52,7 +52,7 @@ pub(crate) fn report(
 
     for pattern in &options.must_fail_over {
         let selector = format!("--must-fail-over={pattern}");
-        // The default pattern cannot be misspelled, and suits commands without a cryptographic operation too.
+        // The default pattern cannot be misspelled, and suits programs without a cryptographic operation too.
         if pattern.to_string() != CRYPTOGRAPHIC && !candidates.iter().any(|id| pattern.matches(id)) {
             result.reasons.push(format!("{selector} {NO_CALL}."));
             result.selectors.insert(selector, false);

@@ -1,14 +1,14 @@
-//! Runs the user's command repeatedly for `keyrum lab explore`, which tests it with a fault at each of its KMS calls.
+//! Runs the user's program repeatedly for `keyrum lab explore`, which tests it with a fault at each of its KMS calls.
 //! Each parallel job (`--jobs`) has one [`ExploreSession`]. Every run starts from its [`InitialState`], follows
-//! [`RunSettings`], and yields a [`CommandRun`]. A request takes this path:
+//! [`RunSettings`], and yields a [`ProgramRun`]. A request takes this path:
 //!
 //! ```text
-//! command -> CurrentRun -> RecordingEndpoint -> Interceptor -> cluster
+//! program -> CurrentRun -> RecordingEndpoint -> Interceptor -> cluster
 //! ```
 //!
 //! The middle two are new in each run: `RecordingEndpoint` records the calls, and `Interceptor` injects the fault.
 //!
-//! The `driver` prepares a session in this order: `open`, `run` for the set-up command if there is one, `save`, and
+//! The `driver` prepares a session in this order: `open`, `run` for the set-up program if there is one, `save`, and
 //! `act_as` if the user has named a role.
 //!
 //! [`ExploreSession::run_forked`] makes the same run without starting a new process; see the `forking` module.
@@ -58,26 +58,26 @@ use tokio::time::{Instant, sleep_until};
 use self::forwarding::ClusterForwarder;
 use crate::ExploreOptions;
 use crate::cluster::{ClusterAddress, DevCluster};
-use crate::command::GuardedCommand;
 use crate::fork_server::ForkServer;
 use crate::identity::RunTracker;
 use crate::interceptor::{Effects, Interceptor, ResetRequest, TestRoutes};
 use crate::observations::RunObservations;
 use crate::plan::PlannedCase;
+use crate::process_group::GuardedProgram;
 use crate::rerun;
 
-/// The variable that holds the number of the job that runs a command, from 1.
+/// The variable that holds the number of the job that runs a program, from 1.
 const JOB_VARIABLE: &str = "KEYRUM_EXPLORE_JOB";
 
 /// The start-up time that a new process skips, in contrast to a forked one.
 const NO_SAVED_TIME: Duration = Duration::ZERO;
 
-/// How to run a command. The default has no fault, no timeout and no check.
+/// How to run a program. The default has no fault, no timeout and no check.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct RunSettings<'a> {
     /// The fault to inject, and the call at which to inject it.
     pub(crate) case: Option<&'a PlannedCase>,
-    /// The limit for the command, and separately for the check.
+    /// The limit for the program, and separately for the check.
     pub(crate) timeout: Option<Duration>,
     /// The *check*: the shell command of `--check`, which runs afterwards and looks for harm.
     pub(crate) check: Option<&'a str>,
@@ -90,10 +90,10 @@ pub(crate) fn shell(script: &str) -> [OsString; 3] {
     ["/bin/sh".into(), "-c".into(), script.into()]
 }
 
-/// The result of one run of the command.
+/// The result of one run of the program.
 #[derive(Default)]
-pub(crate) struct CommandRun {
-    /// The exit status, or `None` if the command exceeded the timeout.
+pub(crate) struct ProgramRun {
+    /// The exit status, or `None` if the program exceeded the timeout.
     pub(crate) status: Option<ExitStatus>,
     pub(crate) duration: Duration,
     /// Whether the run was a child of the fork server, and not a new process.
@@ -103,13 +103,13 @@ pub(crate) struct CommandRun {
     pub(crate) failed_check: Option<Vec<OutputLine>>,
     /// What the interceptor saw: the calls, their errors, and which call met the fault.
     pub(crate) observations: RunObservations,
-    /// The keys and grants that were created without the command receiving their IDs.
+    /// The keys and grants that were created without the program receiving their IDs.
     pub(crate) orphans: Vec<Orphan>,
-    /// The recorded calls, after those of the set-up command.
+    /// The recorded calls, after those of the set-up program.
     recorded_calls: Vec<Call>,
 }
 
-/// A key or grant that was created without the command receiving its ID, as when CreateKey's response is lost.
+/// A key or grant that was created without the program receiving its ID, as when CreateKey's response is lost.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Orphan {
     /// The operation that created the orphan: CreateKey or CreateGrant.
@@ -121,23 +121,23 @@ pub(crate) struct Orphan {
 /// Counts the keys and grants that a run left behind.
 #[derive(Clone, Copy)]
 pub(crate) struct Leftovers {
-    /// The number of keys and grants that the command does not know of.
+    /// The number of keys and grants that the program does not know of.
     pub(crate) orphans: usize,
-    /// The number of keys whose creation was acknowledged to the command.
+    /// The number of keys whose creation was acknowledged to the program.
     pub(crate) keys_created: usize,
-    /// The number of acknowledged keys that the command did not schedule for deletion.
+    /// The number of acknowledged keys that the program did not schedule for deletion.
     pub(crate) keys_kept: usize,
 }
 
 impl Leftovers {
     /// Returns the counts of one run.
-    pub(crate) fn of(run: &CommandRun) -> Self {
+    pub(crate) fn of(run: &ProgramRun) -> Self {
         Self::max_of(&[run])
     }
 
     /// Returns the maximum of each count over these runs.
-    pub(crate) fn max_of(runs: &[&CommandRun]) -> Self {
-        let max = |count: fn(&CommandRun) -> usize| runs.iter().map(|run| count(run)).max().unwrap_or(0);
+    pub(crate) fn max_of(runs: &[&ProgramRun]) -> Self {
+        let max = |count: fn(&ProgramRun) -> usize| runs.iter().map(|run| count(run)).max().unwrap_or(0);
         Self {
             orphans: max(|run| run.orphans.len()),
             keys_created: max(|run| run.observations.keys_created),
@@ -146,24 +146,24 @@ impl Leftovers {
     }
 }
 
-impl CommandRun {
-    /// Returns whether the command exited with status 0, and no test has reported a failure. A runner that retries a
+impl ProgramRun {
+    /// Returns whether the program exited with status 0, and no test has reported a failure. A runner that retries a
     /// failed test can exit with status 0 anyway.
     pub(crate) fn succeeded(&self) -> bool {
         self.has_exited_successfully() && !self.observations.tests.has_failure()
     }
 
-    /// Returns whether the command exited with status 0 within the timeout.
+    /// Returns whether the program exited with status 0 within the timeout.
     pub(crate) fn has_exited_successfully(&self) -> bool {
         self.status.is_some_and(|status| status.success())
     }
 
-    /// Returns whether the command exceeded the timeout.
+    /// Returns whether the program exceeded the timeout.
     pub(crate) fn has_timed_out(&self) -> bool {
         self.status.is_none()
     }
 
-    /// Returns how long the command ran after its last call. If the command is a test suite that reports its tests to
+    /// Returns how long the program ran after its last call. If the program is a test suite that reports its tests to
     /// the explorer, the time ends with the body of the test that made that call.
     pub(crate) fn time_after_last_call(&self) -> Duration {
         let RunObservations { calls, tests, .. } = &self.observations;
@@ -174,7 +174,7 @@ impl CommandRun {
     }
 
     /// Returns whether the test that made the faulted call has passed. If no reported test made it, returns whether the
-    /// whole command succeeded.
+    /// whole program succeeded.
     pub(crate) fn reports_success(&self) -> bool {
         let faulted = self.observations.faulted_call;
         match faulted.and_then(|position| self.observations.tests.test_of(position)) {
@@ -184,16 +184,16 @@ impl CommandRun {
     }
 }
 
-/// The state from which every run starts. It is saved after the *set-up command*, which the user may have run once.
+/// The state from which every run starts. It is saved after the *set-up program*, which the user may have run once.
 #[derive(Default)]
 struct InitialState {
     /// The name under which the control API has saved the whole cluster. `None` until the set-up is done.
     saved_as: Option<String>,
     /// The IDs of the keys that exist.
     keys: BTreeSet<String>,
-    /// The keys and aliases that the set-up command created.
+    /// The keys and aliases that the set-up program created.
     tracker: RunTracker,
-    /// The calls of the set-up command, which name the grants that exist.
+    /// The calls of the set-up program, which name the grants that exist.
     setup_calls: Vec<Call>,
 }
 
@@ -206,20 +206,20 @@ struct ActiveRun {
 }
 
 impl ActiveRun {
-    /// Returns the result of a command that has just ended, so far without its output, its check and its orphans. The
-    /// observations are copied now, before the command's remaining processes or the check can change them.
-    fn result(&self, status: Option<ExitStatus>) -> CommandRun {
-        CommandRun {
+    /// Returns the result of a program that has just ended, so far without its output, its check and its orphans. The
+    /// observations are copied now, before the program's remaining processes or the check can change them.
+    fn result(&self, status: Option<ExitStatus>) -> ProgramRun {
+        ProgramRun {
             status,
             duration: self.interceptor.started_at.elapsed(),
             observations: lock(&self.interceptor.observations).clone(),
-            ..CommandRun::default()
+            ..ProgramRun::default()
         }
     }
 }
 
 /// Passes each request to the current run's handler. The endpoint's URL stays the same across runs, because a set-up
-/// command may store it.
+/// program may store it.
 #[derive(Default)]
 struct CurrentRun {
     interceptor: Mutex<Weak<Interceptor>>,
@@ -252,7 +252,7 @@ pub(crate) struct ExploreSession {
     job: usize,
     world: World,
     cluster: ClusterAddress,
-    /// What a command's environment tells its AWS clients. Its `session` is an IAM role session, set by `act_as`.
+    /// What a program's environment tells its AWS clients. Its `session` is an IAM role session, set by `act_as`.
     environment: ClientEnvironment,
     /// The role of tests that name none, set by `act_as`.
     role: Option<SessionRequest>,
@@ -345,7 +345,7 @@ impl ExploreSession {
 
     /// Saves the cluster's current state as the initial state of every later run. `setup` is the run that produced this
     /// state.
-    pub(crate) async fn save(&mut self, setup: Option<CommandRun>) -> Result<(), Failure> {
+    pub(crate) async fn save(&mut self, setup: Option<ProgramRun>) -> Result<(), Failure> {
         assert!(self.initial_state.saved_as.is_none(), "all runs of a session start from the same state");
 
         let controller = self.cluster.controller();
@@ -353,7 +353,7 @@ impl ExploreSession {
         controller.settle().await?;
 
         let (mut tracker, setup_calls) = setup.map_or_default(|run| (run.observations.tracker, run.recorded_calls));
-        // Later runs treat the set-up command's keys as having always existed.
+        // Later runs treat the set-up program's keys as having always existed.
         tracker.forget_creations();
         self.initial_state = InitialState {
             saved_as: Some(controller.snapshot().await?.snapshot),
@@ -361,14 +361,14 @@ impl ExploreSession {
             tracker,
             setup_calls,
         };
-        // The set-up command may have created the identity that the environment selects.
+        // The set-up program may have created the identity that the environment selects.
         self.environment.identity = OwnIdentity::inspect(&controller).await?;
-        // The set-up command does not count among the exploration's runs.
+        // The set-up program does not count among the exploration's runs.
         self.overheads.clear();
         Ok(())
     }
 
-    /// Makes later commands run as a role of the saved state.
+    /// Makes later programs run as a role of the saved state.
     pub(crate) async fn act_as(&mut self, role: &SessionRequest) -> Result<(), Failure> {
         assert!(self.initial_state.saved_as.is_some(), "the role's session must be valid in the saved state");
 
@@ -380,13 +380,13 @@ impl ExploreSession {
         Ok(())
     }
 
-    /// Restores the saved state, and runs a command in a new process, and then its check. The set-up command runs
+    /// Restores the saved state, and runs a program in a new process, and then its check. The set-up program runs
     /// before there is a saved state, so it finds the cluster as it is.
-    pub(crate) async fn run(&mut self, command: &[OsString], settings: RunSettings<'_>) -> Result<CommandRun, Failure> {
+    pub(crate) async fn run(&mut self, program: &[OsString], settings: RunSettings<'_>) -> Result<ProgramRun, Failure> {
         let mut active = self.begin_run(settings.case).await?;
 
-        let prepared = self.prepare(command, &self.environment)?;
-        let mut running = GuardedCommand::start(prepared, &active.interceptor.recorder, settings.echo_output)?;
+        let prepared = self.prepare(program, &self.environment)?;
+        let mut running = GuardedProgram::start(prepared, &active.interceptor.recorder, settings.echo_output)?;
 
         let status = self.wait(running.wait(), &mut active, settings.timeout, NO_SAVED_TIME).await?.transpose()?;
         let mut run = active.result(status);
@@ -408,13 +408,13 @@ impl ExploreSession {
         Ok(ActiveRun { started_at, interceptor, reset_requests })
     }
 
-    /// Completes the result of a command that has ended: looks for orphans, and runs the check.
+    /// Completes the result of a program that has ended: looks for orphans, and runs the check.
     async fn end_run(
         &mut self,
         mut active: ActiveRun,
-        mut run: CommandRun,
+        mut run: ProgramRun,
         settings: RunSettings<'_>,
-    ) -> Result<CommandRun, Failure> {
+    ) -> Result<ProgramRun, Failure> {
         // Stop injecting faults, and release the calls that a fault still holds.
         let interceptor = active.interceptor.clone();
         let recorder = &interceptor.recorder;
@@ -430,10 +430,10 @@ impl ExploreSession {
         if let Some(check) = settings.check {
             interceptor.heal().await;
             lock(&interceptor.observations).timeout_start = interceptor.started_at.elapsed();
-            // Run the check without the command's role, which may not be allowed to see all harm.
+            // Run the check without the program's role, which may not be allowed to see all harm.
             let environment = ClientEnvironment { session: None, ..self.environment.clone() };
             let prepared = self.prepare(&shell(check), &environment)?;
-            let mut running = GuardedCommand::start(prepared, recorder, settings.echo_output)?;
+            let mut running = GuardedProgram::start(prepared, recorder, settings.echo_output)?;
             let status = self.wait(running.wait(), &mut active, settings.timeout, NO_SAVED_TIME).await?.transpose()?;
             let has_passed = status.is_some_and(|status| status.success());
             let check_output = running.finish().await?;
@@ -442,7 +442,7 @@ impl ExploreSession {
 
         *lock(&self.current.handler) = None;
         let (orphans, recorded_calls) = self.find_orphans(recorder);
-        Ok(CommandRun { orphans, recorded_calls, ..run })
+        Ok(ProgramRun { orphans, recorded_calls, ..run })
     }
 
     /// Installs a new run's handler behind the endpoint, and returns its interceptor.
@@ -478,10 +478,10 @@ impl ExploreSession {
         interceptor
     }
 
-    /// Prepares a command, with the variables that lead its clients to the explorer.
-    fn prepare(&self, command: &[OsString], environment: &ClientEnvironment) -> Result<Command, Failure> {
-        let mut prepared = program::prepare(command, environment)?;
-        if rerun::is_rerun(command) {
+    /// Prepares a program, with the variables that lead its clients to the explorer.
+    fn prepare(&self, program: &[OsString], environment: &ClientEnvironment) -> Result<Command, Failure> {
+        let mut prepared = program::prepare(program, environment)?;
+        if rerun::is_rerun(program) {
             rerun::restore_variables(&mut prepared, environment);
         } else if self.initial_state.saved_as.is_some() {
             self.environment.check_identity()?;
@@ -491,9 +491,9 @@ impl ExploreSession {
         Ok(prepared)
     }
 
-    /// Waits for a command's `exit`, and restores the saved state whenever the command requests a reset of the cluster.
+    /// Waits for a program's `exit`, and restores the saved state whenever the program requests a reset of the cluster.
     /// Returns `None` if it exceeds the timeout. `saved_time` is the start-up time that a forked run skips, and is zero
-    /// for a new process. It counts as if the command had started that much earlier.
+    /// for a new process. It counts as if the program had started that much earlier.
     async fn wait<T>(
         &self,
         exit: impl Future<Output = T>,
@@ -508,7 +508,7 @@ impl ExploreSession {
             let Some(timeout) = timeout else {
                 return pending().await;
             };
-            // A fault that forces the command to wait restarts the timeout, so read its start again after each sleep.
+            // A fault that forces the program to wait restarts the timeout, so read its start again after each sleep.
             let deadline = || {
                 let timeout_start = lock(&interceptor.observations).timeout_start;
                 // A restarted timeout does not include the start-up, so forking has saved nothing of it.
@@ -527,7 +527,7 @@ impl ExploreSession {
                 // Look for orphans first, because the reset removes them.
                 Some(ResetRequest { snapshot, finished }) = reset_requests.recv() => {
                     self.record_possible_orphans(&interceptor.recorder).await?;
-                    // A snapshot's handle comes from the command, so its error is the command's too.
+                    // A snapshot's handle comes from the program, so its error is the program's too.
                     let result = match snapshot {
                         Some(handle) => self.cluster.controller().restore(&handle).await.map_err(HttpError::from),
                         None => {
@@ -560,10 +560,10 @@ impl ExploreSession {
     }
 
     /// Runs the lab's `left-behind` checker on the recorded calls. Returns the orphans that it found, and the calls,
-    /// including those of the set-up command.
+    /// including those of the set-up program.
     fn find_orphans(&self, recorder: &Recorder) -> (Vec<Orphan>, Vec<Call>) {
         let (clients, calls) = recorder.take();
-        // Client numbers are per run, so give the set-up command a number that this run does not use.
+        // Client numbers are per run, so give the set-up program a number that this run does not use.
         let setup_calls =
             self.initial_state.setup_calls.iter().map(|call| Call { client: clients.len(), ..call.clone() });
         let experiment = Experiment {

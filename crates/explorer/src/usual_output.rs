@@ -1,6 +1,6 @@
 //! Compares the output of runs, apart from the times and IDs that differ in each.
 //!
-//! A command that warns of a failed lookup has not swallowed the error. A warning that it also prints without faults,
+//! A program that warns of a failed lookup has not swallowed the error. A warning that it also prints without faults,
 //! such as one about a deprecated function, says nothing about that lookup.
 
 use std::collections::BTreeSet;
@@ -49,7 +49,8 @@ pub(crate) fn without_times_and_ids(line: &str) -> String {
 
 type Words = Vec<String>;
 
-/// The warnings and errors that the command prints without faults. A word that differs between those runs is a wildcard.
+/// The warnings and errors that the program prints without faults. A word that differs between those runs is a
+/// wildcard.
 pub(crate) struct UsualWarnings(Vec<Words>);
 
 impl UsualWarnings {

@@ -1,9 +1,9 @@
 //! Decides whether a run with a fault passed, failed safely or did harm. `verdict/runs.txt` has a run for each rule.
 //!
-//! For example, an operator disables the key before an Encrypt call. A command that then exits with an error has failed
+//! For example, an operator disables the key before an Encrypt call. A program that then exits with an error has failed
 //! safely. One that reports success without ever having encrypted has ignored the failure, which is harm.
 //!
-//! A command must survive a *brief* fault, which a retry or a wait cures. Under a *lasting* fault, such as an outage,
+//! A program must survive a *brief* fault, which a retry or a wait cures. Under a *lasting* fault, such as an outage,
 //! it may fail, but must do no harm. A run that breaks these rules is a *finding*, which the user is asked to fix.
 //!
 //! Findings come first. Any other failure is safe only on evidence, which the `failures` module looks for. If the
@@ -27,16 +27,16 @@ use crate::identity::{CallShape, ObservedCall};
 use crate::observations::RunObservations;
 use crate::pattern::any_matches;
 use crate::plan::{PlannedCall, PlannedCase, Planner};
-use crate::session::{CommandRun, Leftovers};
+use crate::session::{Leftovers, ProgramRun};
 use crate::usual_output::UsualWarnings;
 
-/// A command that repeats one request this often before the timeout has no limit on its retries, and no backoff.
+/// A program that repeats one request this often before the timeout has no limit on its retries, and no backoff.
 const ENDLESS_ATTEMPTS: usize = 40;
 
-/// A command has not recovered if it abandons a loop, and lingers this much longer than usual after its last call.
+/// A program has not recovered if it abandons a loop, and lingers this much longer than usual after its last call.
 const LINGERING_AFTER_LOOP: Duration = Duration::from_secs(1);
 
-/// The limit outside loops. It is longer, because the command may have had no more calls to make.
+/// The limit outside loops. It is longer, because the program may have had no more calls to make.
 const LINGERING_AFTER_ANY_CALL: Duration = Duration::from_secs(5);
 
 /// Decides the verdict of a run by comparing it with the runs without faults.
@@ -56,7 +56,7 @@ pub(crate) fn verdict_before_run(call: &PlannedCall) -> Verdict {
 }
 
 impl<'o> VerdictRules<'o> {
-    pub(crate) fn new(options: &'o ExploreOptions, baselines: [&'o CommandRun; 2], planner: &Planner<'_>) -> Self {
+    pub(crate) fn new(options: &'o ExploreOptions, baselines: [&'o ProgramRun; 2], planner: &Planner<'_>) -> Self {
         let [first, second] = baselines;
         Self {
             options,
@@ -69,7 +69,7 @@ impl<'o> VerdictRules<'o> {
     }
 
     /// Returns the verdict on a run and, if the run is a finding, its causes. The first one determines the verdict.
-    pub(crate) fn verdict(&self, run: &CommandRun, case: &PlannedCase) -> (Verdict, Vec<Cause>) {
+    pub(crate) fn verdict(&self, run: &ProgramRun, case: &PlannedCase) -> (Verdict, Vec<Cause>) {
         // There is nothing to judge if the fault was not injected, or did not apply, as with a key that cannot rotate.
         let observations = &run.observations;
         if observations.injection_error.is_some() {
@@ -96,7 +96,7 @@ impl<'o> VerdictRules<'o> {
     }
 
     /// Returns the verdict on a failed case, given the second run that should confirm it.
-    pub(crate) fn confirm(&self, first: Verdict, second: Verdict, second_run: &CommandRun) -> Verdict {
+    pub(crate) fn confirm(&self, first: Verdict, second: Verdict, second_run: &ProgramRun) -> Verdict {
         // The harm of the first run can keep a service from making the call again.
         let is_still_harmed = self.options.has_service() && second_run.failed_check.is_some();
         if second.status() == Status::Failed || is_still_harmed { first } else { Verdict::Flaky }
@@ -104,7 +104,7 @@ impl<'o> VerdictRules<'o> {
 
     /// Returns the causes from every source of evidence, each with the verdict that it implies. Evidence only adds up,
     /// so an exploration with more checks has all findings of one with fewer.
-    fn causes(&self, run: &CommandRun, case: &PlannedCase, fault_position: usize) -> Vec<(Verdict, Cause)> {
+    fn causes(&self, run: &ProgramRun, case: &PlannedCase, fault_position: usize) -> Vec<(Verdict, Cause)> {
         let harm = |cause| (Verdict::Harm, cause);
         let mut causes = Vec::new();
 
@@ -116,7 +116,7 @@ impl<'o> VerdictRules<'o> {
         }
         causes.extend(run.observations.tests.violations().map(Cause::ViolatedInvariant).map(harm));
 
-        // The command's own failure, or an extra key or grant. If the calls show an endless wait, report that instead
+        // The program's own failure, or an extra key or grant. If the calls show an endless wait, report that instead
         // of the less specific `HangAfter`.
         let endless_wait = if run.has_timed_out() { self.endless_wait(run, case.fault, fault_position) } else { None };
         let failure = Cause::diagnose(run, &case.call, case.fault, self.usual_leftovers).filter(|cause| {
@@ -136,8 +136,8 @@ impl<'o> VerdictRules<'o> {
         causes
     }
 
-    /// Returns why a command that exceeded the timeout would have waited forever, if its calls show that.
-    fn endless_wait(&self, run: &CommandRun, fault: Fault, fault_position: usize) -> Option<Cause> {
+    /// Returns why a program that exceeded the timeout would have waited forever, if its calls show that.
+    fn endless_wait(&self, run: &ProgramRun, fault: Fault, fault_position: usize) -> Option<Cause> {
         let calls = &run.observations.calls[fault_position..];
         let faulted_call = &calls[0];
         let is_repetition = |call: &&ObservedCall| call.has_parameters_of(faulted_call);
@@ -154,8 +154,8 @@ impl<'o> VerdictRules<'o> {
         }
     }
 
-    /// Returns whether the command had to avoid `cause`, its failure or what it left behind, under the case's faults.
-    fn is_finding(&self, cause: &Cause, run: &CommandRun, case: &PlannedCase) -> bool {
+    /// Returns whether the program had to avoid `cause`, its failure or what it left behind, under the case's faults.
+    fn is_finding(&self, cause: &Cause, run: &ProgramRun, case: &PlannedCase) -> bool {
         // `--must-fail-over` selects calls that have to survive even a lasting fault, by using another Region.
         let must_fail_over = |case: &PlannedCase| {
             // No other Region accepts an expired session either.
@@ -186,7 +186,7 @@ impl<'o> VerdictRules<'o> {
         }
     }
 
-    fn harm_shown_by_calls(&self, run: &CommandRun, case: &PlannedCase, lost: &LostCalls<'_>) -> Option<Cause> {
+    fn harm_shown_by_calls(&self, run: &ProgramRun, case: &PlannedCase, lost: &LostCalls<'_>) -> Option<Cause> {
         let call = &case.call;
         let fault_position = lost.fault_position;
         let calls = &run.observations.calls;
@@ -215,8 +215,8 @@ impl<'o> VerdictRules<'o> {
         }
     }
 
-    /// Returns the error with which another Region has rejected the command's attempt to fail over.
-    fn failed_failover(&self, run: &CommandRun, case: &PlannedCase, lost: &LostCalls<'_>) -> Option<Cause> {
+    /// Returns the error with which another Region has rejected the program's attempt to fail over.
+    fn failed_failover(&self, run: &ProgramRun, case: &PlannedCase, lost: &LostCalls<'_>) -> Option<Cause> {
         // A brief fault, such as a slow transition, can cause errors in other Regions without any failover.
         let is_lasting =
             case.fault.is_lasting() && case.call.parent.as_ref().is_none_or(|case| case.fault.is_lasting());

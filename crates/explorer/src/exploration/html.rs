@@ -1,4 +1,4 @@
-//! Generates the HTML report of an exploration (`keyrum lab explore --output`), which reruns a user's command with one
+//! Generates the HTML report of an exploration (`keyrum lab explore --output`), which reruns a user's program with one
 //! fault at a time. The report fills in the template `page.html`, and needs no JavaScript.
 //!
 //! The *baseline* is the run without a fault. The report shows a matrix with one row per KMS call and one column per
@@ -30,7 +30,7 @@ pub(crate) fn report(exploration: &Exploration) -> String {
     let fault_row = |fault: Fault| format!("<tr><th scope=\"row\">{fault}</th><td>{}.</td></tr>", fault.description());
 
     let template_values = [
-        ("command", Html(&exploration.command).to_string()),
+        ("command", Html(&exploration.program).to_string()),
         ("summary", verdict_line(overall_verdict, &exploration.summary())),
         ("reasons", reasons_and_notes.map(list_item).collect()),
         ("baseline", preformatted(&exploration.baseline_output)),

@@ -1,6 +1,6 @@
 //! Formats the result of `keyrum lab explore` as JUnit XML, for `--junit`.
 //!
-//! The explorer runs a user's command once for each pair of a KMS call and a fault. Each such [`Case`] becomes a test
+//! The explorer runs a user's program once for each pair of a KMS call and a fault. Each such [`Case`] becomes a test
 //! case, with the call as its class and the fault as its name. One more test case stands for the exploration as a
 //! whole, and has an error if that is incomplete.
 //!
@@ -12,12 +12,12 @@ use keyrum_lab::report::junit::{Problem, ProblemKind, TestCase, TestSuite};
 use super::{Case, Exploration, Verdict};
 
 impl Exploration {
-    /// Returns the exploration as a JUnit file. A case with a finding is a failure. A case passes only if the command
+    /// Returns the exploration as a JUnit file. A case with a finding is a failure. A case passes only if the program
     /// survived the fault or failed safely. Every other case is skipped, even if it counts as passed for the exit code,
     /// as an accepted case or a fault without effect does.
     pub(crate) fn junit(&self) -> String {
         // The test case for the whole exploration. `reasons` say why it is incomplete, and `baseline_output` is what
-        // the command last printed if it failed even without faults.
+        // the program last printed if it failed even without faults.
         let incomplete = self.reasons.first().map(|reason| Problem {
             kind: ProblemKind::Error,
             message: reason.clone(),
@@ -34,7 +34,7 @@ impl Exploration {
             problem: self.problem(case),
             output: String::new(),
         }));
-        let name = format!("keyrum lab explore -- {}", self.command);
+        let name = format!("keyrum lab explore -- {}", self.program);
         TestSuite { name, took_ms: Some(self.took_ms), cases, ..TestSuite::default() }.to_xml()
     }
 

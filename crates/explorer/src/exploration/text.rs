@@ -19,8 +19,8 @@ const WIDTH: usize = 100;
 /// [`columns`] takes arrays. Unused cells at the end of a row print nothing.
 const COLUMNS: usize = Fault::ALL.len() + 2;
 
-/// The first lines of the report, if a command without reported tests has unclear cases.
-const PLAIN_COMMAND_ADVICE: &str = "\
+/// The first lines of the report, if a program without reported tests has unclear cases.
+const PLAIN_PROGRAM_ADVICE: &str = "\
 Cases are unclear because the command failed under a lasting fault, and its exit status does not say why.
 If it checks nothing itself, as with an application, pass --may-fail. If it is a test, use Keyrum's package for
 Python, Node.js, Rust, Go or Java, or the test protocol, which reports why it failed.";

@@ -51,7 +51,7 @@ impl Interceptor {
             StartState::Current => {}
         }
 
-        // The check runs after the command's end, and without its role.
+        // The check runs after the program's end, and without its role.
         let has_ended = *self.effects.has_ended.borrow();
         let default_role = if has_ended { None } else { routes.role.clone() };
         let number = routes.tests_begun.fetch_add(1, Ordering::Relaxed) + 1;

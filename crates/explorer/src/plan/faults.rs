@@ -16,7 +16,7 @@ use crate::pattern::any_matches;
 use crate::properties::{Properties, Work, properties};
 
 /// The maximum number of connections that count as separate SDK clients, which may be configured differently. There is
-/// a limit because a command may open a connection for every call.
+/// a limit because a program may open a connection for every call.
 pub(super) const CONNECTIONS_MAX: usize = 2;
 
 /// One of the times that a run made a distinct call.
@@ -107,13 +107,13 @@ impl<'a> FaultRules<'a> {
         self.occurrence.call().summary.alias.is_some()
             && depends_on_key
             && is_noticeable
-            && !self.command_calls(|other| other == Operation::CreateAlias || other == Operation::UpdateAlias)
+            && !self.program_calls(|other| other == Operation::CreateAlias || other == Operation::UpdateAlias)
     }
 
     fn key_may_rotate(&self) -> bool {
         self.properties().work == Work::Encrypts
             && self.is_change_noticeable()
-            && !self.command_calls(|other| properties(other).concerns_rotation)
+            && !self.program_calls(|other| properties(other).concerns_rotation)
     }
 
     fn primary_may_move(&self) -> bool {
@@ -121,21 +121,21 @@ impl<'a> FaultRules<'a> {
 
         self.properties().needs_primary
             && is_multi_region
-            && !self.command_calls(|other| other == Operation::CreateKey || other == Operation::UpdatePrimaryRegion)
+            && !self.program_calls(|other| other == Operation::CreateKey || other == Operation::UpdatePrimaryRegion)
     }
 
-    /// Returns whether a later call or the `--check` command can notice a change that follows the call.
+    /// Returns whether a later call or the `--check` program can notice a change that follows the call.
     fn is_change_noticeable(&self) -> bool {
         self.occurrence.position + 1 < self.occurrence.run.len() || self.options.check.is_some()
     }
 
-    /// Returns whether the command calls such an operation, apart from its excluded calls. If the command manages its
+    /// Returns whether the program calls such an operation, apart from its excluded calls. If the program manages its
     /// aliases, rotation or primary keys itself, no operator would change them.
-    fn command_calls(&self, is_match: fn(ApiAction) -> bool) -> bool {
+    fn program_calls(&self, is_match: fn(ApiAction) -> bool) -> bool {
         self.occurrence.run.iter().any(|call| is_match(call.summary.operation) && !self.is_excluded(call))
     }
 
-    /// Returns whether the call uses a role session that the command may have assumed itself, and could therefore
+    /// Returns whether the call uses a role session that the program may have assumed itself, and could therefore
     /// renew. The access keys of temporary credentials start with `ASIA`.
     fn uses_own_session(&self) -> bool {
         let earlier = &self.occurrence.run[..self.occurrence.position];

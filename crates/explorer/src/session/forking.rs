@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use keyrum_control::Failure;
 
-use super::{ActiveRun, CommandRun, ExploreSession, RunSettings};
+use super::{ActiveRun, ExploreSession, ProgramRun, RunSettings};
 use crate::fork_server::ForkServer;
 
 impl ExploreSession {
@@ -27,7 +27,7 @@ impl ExploreSession {
 
     /// Does the same as [`Self::run`] in a child of the fork server. Returns `None` if there is no such run, so that
     /// the caller must start a new process.
-    pub(crate) async fn run_forked(&mut self, settings: RunSettings<'_>) -> Result<Option<CommandRun>, Failure> {
+    pub(crate) async fn run_forked(&mut self, settings: RunSettings<'_>) -> Result<Option<ProgramRun>, Failure> {
         let Some(mut server) = self.fork_server.take() else {
             return Ok(None);
         };
@@ -53,12 +53,12 @@ impl ExploreSession {
         server: &mut ForkServer,
         active: &mut ActiveRun,
         timeout: Option<Duration>,
-    ) -> Result<CommandRun, Failure> {
+    ) -> Result<ProgramRun, Failure> {
         let saved_time = server.saved_time;
         let mut running = server.fork(self.cluster.data_dir.join("explore-output")).await?;
 
         let status = self.wait(running.wait(), active, timeout, saved_time).await?.transpose()?;
-        let mut run = CommandRun { is_forked: true, ..active.result(status) };
+        let mut run = ProgramRun { is_forked: true, ..active.result(status) };
         run.output = running.finish(&active.interceptor.recorder).await?;
         Ok(run)
     }

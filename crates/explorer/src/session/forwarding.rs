@@ -1,5 +1,5 @@
-//! Passes the command's requests for other AWS services to the cluster, which forwards them to the emulator of
-//! `--forward`. The extra hop exposes them to an outage that the command has injected. The explorer's own outages
+//! Passes the program's requests for other AWS services to the cluster, which forwards them to the emulator of
+//! `--forward`. The extra hop exposes them to an outage that the program has injected. The explorer's own outages
 //! fail them here.
 //!
 //! The KMS calls of S3, Secrets Manager and SSM are made here and not in the cluster, so that the interceptor sees them.
@@ -54,7 +54,7 @@ impl Forwarder for ClusterForwarder {
                 return Err(failure);
             }
 
-            // If the cluster resets the connection, the command must see a reset too, and not status 502.
+            // If the cluster resets the connection, the program must see a reset too, and not status 502.
             self.emulator.serve(parts, body, arrival, Some(&self.cluster)).await.map_err(|mut response| {
                 if response.status() == StatusCode::BAD_GATEWAY {
                     response.extensions_mut().insert(Breakage::Reset);

@@ -7,7 +7,7 @@
 //! 3. It has compared the code or message of such an error, which the test had caught.
 //! 4. It has compared an HTTP status of success with one of an error, and an invariant or the check has passed.
 //!
-//! A *plain command* reports no tests, so only `--may-fail` or a passed check makes its failure safe. Output is never
+//! A *plain program* reports no tests, so only `--may-fail` or a passed check makes its failure safe. Output is never
 //! evidence.
 
 use keyrum_control::test_protocol::{ErrorKind, Language};
@@ -19,13 +19,13 @@ use crate::doubt::{Doubt, Reason};
 use crate::observations::Source;
 use crate::plan::PlannedCase;
 use crate::reported_error::ReportedError;
-use crate::session::CommandRun;
+use crate::session::ProgramRun;
 use crate::test_reports::ReportedTest;
 
 impl VerdictRules<'_> {
     /// Returns why a run without findings is unclear, or `None` if it is not. Of several doubts, the result is the
     /// first that `--strict=false` does not tolerate.
-    pub(crate) fn doubt(&self, run: &CommandRun, case: &PlannedCase) -> Option<Doubt> {
+    pub(crate) fn doubt(&self, run: &ProgramRun, case: &PlannedCase) -> Option<Doubt> {
         let fault_position = run.observations.faulted_call?;
         let lost = LostCalls { rules: self, run, call: &case.call, fault_position };
 
@@ -80,8 +80,8 @@ impl VerdictRules<'_> {
         doubts
     }
 
-    /// Returns the doubt about a failed command whose tests do not explain that.
-    fn doubt_about_exit(&self, run: &CommandRun) -> Option<Doubt> {
+    /// Returns the doubt about a failed program whose tests do not explain that.
+    fn doubt_about_exit(&self, run: &ProgramRun) -> Option<Doubt> {
         let tests = run.observations.tests.all();
         let is_explained =
             |test: &ReportedTest| test.has_failed() || (test.has_unknown_outcome() && test.has_explanation());
@@ -99,7 +99,7 @@ impl VerdictRules<'_> {
         let reason = match tests {
             // As with an error status in rule 4, the check has looked for the harm that the user fears.
             [] if self.options.check.is_some() && !run.has_timed_out() => return None,
-            [] => Reason::PlainCommand,
+            [] => Reason::PlainProgram,
             _ if run.has_timed_out() => Reason::Timeout,
             _ => Reason::NoError,
         };

@@ -1,6 +1,6 @@
 //! Finds the calls whose work a run lacks, and what became of their errors.
 //!
-//! A call is *lost* if it has failed for good, the command needs it, and neither a retry nor a substitute, such as a
+//! A call is *lost* if it has failed for good, the program needs it, and neither a retry nor a substitute, such as a
 //! call to another Region, has done its work. Its error must reach the test. A test that passes without having caught
 //! the error shows that the application has discarded it.
 //!
@@ -21,25 +21,25 @@ use crate::identity::{CallShape, ObservedCall};
 use crate::plan::PlannedCall;
 use crate::properties::{Work, properties};
 use crate::reported_error::ReportedError;
-use crate::session::CommandRun;
+use crate::session::ProgramRun;
 use crate::test_reports::ReportedTest;
 
 /// Compares one run's calls with the baseline's. A *position* is the index of a call in the run.
 pub(super) struct LostCalls<'r> {
     pub(super) rules: &'r VerdictRules<'r>,
-    pub(super) run: &'r CommandRun,
+    pub(super) run: &'r ProgramRun,
     /// The call of the run's case.
     pub(super) call: &'r PlannedCall,
     pub(super) fault_position: usize,
 }
 
-/// How the command, or the test that made the faulted call, accounts for that call.
+/// How the program, or the test that made the faulted call, accounts for that call.
 pub(super) enum Account<'r> {
     /// The work was done or is not needed, or the error has reached the test, or the test has failed.
     Complete,
     /// The test has passed, and an error that it `caught` may or may not stem from the lost call.
     Unclear { operation: ApiAction, caught: &'r ReportedError },
-    /// The command or the test has passed, and shows no sign of the error.
+    /// The program or the test has passed, and shows no sign of the error.
     Ignored,
 }
 
@@ -106,7 +106,7 @@ impl<'r> LostCalls<'r> {
         error.positions().any(|linked| self.first_attempt(linked) == self.first_attempt(position))
     }
 
-    /// Returns whether the command has gone on to another of its usual calls between two failed ones. If not, the
+    /// Returns whether the program has gone on to another of its usual calls between two failed ones. If not, the
     /// `later` call was concurrent, or belongs to the application's own retry or failover.
     pub(super) fn has_gone_on(&self, failed: usize, later: usize) -> bool {
         let calls = self.calls();
@@ -199,12 +199,12 @@ impl<'r> LostCalls<'r> {
         self.shape(&self.calls()[position]) == self.shape(&self.calls()[self.fault_position])
     }
 
-    /// Returns whether the command needed a call, and neither that call nor a substitute succeeded.
+    /// Returns whether the program needed a call, and neither that call nor a substitute succeeded.
     fn lacks_needed_work(&self, position: usize) -> bool {
         self.is_left_undone(position) && self.is_needed(position)
     }
 
-    /// Returns whether the command cannot do its work without a call.
+    /// Returns whether the program cannot do its work without a call.
     fn is_needed(&self, position: usize) -> bool {
         let calls = self.calls();
         let kind = properties(calls[position].summary.operation);
@@ -227,7 +227,7 @@ impl<'r> LostCalls<'r> {
             return true;
         }
 
-        // Any other call, such as a lookup, is optional if the command reports the failure, or goes on to use a key.
+        // Any other call, such as a lookup, is optional if the program reports the failure, or goes on to use a key.
         let is_key_use = |call: &ObservedCall| call.exchange.succeeded && properties(call.summary.operation).uses_key();
         !self.rules.usual_warnings.has_new(&self.run.output) && !calls[position..].iter().any(is_key_use)
     }
@@ -245,7 +245,7 @@ impl<'r> LostCalls<'r> {
     /// Returns whether a call, or a later one of its shape, failed and was never made up for.
     ///
     /// The calls of a loop have one shape, so the success of one says nothing about another. A repetition can have
-    /// other data, such as a new nonce, so the command must also have fewer successes than without faults.
+    /// other data, such as a new nonce, so the program must also have fewer successes than without faults.
     fn lacks_success(&self, position: usize) -> bool {
         let calls = self.calls();
         let own_shape = self.shape(&calls[position]);
@@ -273,7 +273,7 @@ impl<'r> LostCalls<'r> {
         let calls = self.calls();
         let own = &calls[failed];
         calls.iter().enumerate().filter(|(_, other)| other.exchange.succeeded).any(|(position, other)| {
-            // A call is new if the command does not make it without faults.
+            // A call is new if the program does not make it without faults.
             let is_new = self.usual_successes(other).is_none();
             let is_elsewhere = other.summary.operation == own.summary.operation
                 && other.summary.region != own.summary.region
@@ -285,7 +285,7 @@ impl<'r> LostCalls<'r> {
 }
 
 /// Returns whether the same operation in another Region does the work of a failed call. That call `is_new` if the
-/// command does not make it without faults.
+/// program does not make it without faults.
 fn is_same_work_elsewhere(other: &ObservedCall, failed: &ObservedCall, is_new: bool) -> bool {
     let operation = failed.summary.operation;
     if operation.is_write() {
@@ -295,7 +295,7 @@ fn is_same_work_elsewhere(other: &ObservedCall, failed: &ObservedCall, is_new: b
         return is_new && changes_family && is_multi_region && other.summary.key == failed.summary.key;
     }
 
-    // A call that the command always makes is a redundant copy only if it has the same data.
+    // A call that the program always makes is a redundant copy only if it has the same data.
     is_new || (failed.exchange.data_hash.is_some() && other.exchange.data_hash == failed.exchange.data_hash)
 }
 

@@ -1,5 +1,5 @@
 //! Checks the table in `runs.txt`, whose header describes its format. The real planner, observations and rules judge
-//! each row, and [`ScriptedRun`] replaces the command, the interceptor and the cluster.
+//! each row, and [`ScriptedRun`] replaces the program, the interceptor and the cluster.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt;
@@ -134,14 +134,14 @@ fn parse_operation(name: &str) -> ApiAction {
 /// Builds a run from the steps of a script. The run's duration so far is the current time.
 struct ScriptedRun<'t> {
     script: &'t str,
-    run: CommandRun,
+    run: ProgramRun,
     /// The open tests. A step concerns the last one.
     open: Vec<TestNumber>,
     tests_begun: TestNumber,
 }
 
 impl<'t> ScriptedRun<'t> {
-    fn play(script: &'t str, case: Option<&PlannedCase>) -> CommandRun {
+    fn play(script: &'t str, case: Option<&PlannedCase>) -> ProgramRun {
         let mut tracker = RunTracker::default();
         let alias = json!({ "AliasName": "alias/app", "TargetKeyId": "mrk-1" });
         for region in [FIRST_REGION, "eu-west-1"] {
@@ -149,7 +149,7 @@ impl<'t> ScriptedRun<'t> {
             tracker.record_success(None, &creation, &Value::Null);
         }
 
-        let mut scripted = Self { script, run: CommandRun::default(), open: Vec::new(), tests_begun: 0 };
+        let mut scripted = Self { script, run: ProgramRun::default(), open: Vec::new(), tests_begun: 0 };
         scripted.run.observations = RunObservations::new(tracker, case);
         for step in script.split(", ") {
             scripted.step(&Vec::from_iter(step.split_whitespace()));
@@ -346,7 +346,7 @@ fn injected_error(action: Action) -> Option<&'static str> {
     }
 }
 
-/// Catches missed harm, a finding in a command that fails safely, and a wrong cause.
+/// Catches missed harm, a finding in a program that fails safely, and a wrong cause.
 #[test]
 fn each_run_gets_its_verdict() {
     let mut mismatches = Vec::new();
@@ -416,7 +416,7 @@ fn every_verdict_and_cause_has_a_row() {
     );
     assert_all_occur!(
         judgments.iter().filter_map(|judgment| Some(judgment.doubt.as_ref()?.reason)),
-        Reason: PlainCommand Timeout NoError NoCause StillWaiting Comparison OtherError UncheckedStatus Swallowed
+        Reason: PlainProgram Timeout NoError NoCause StillWaiting Comparison OtherError UncheckedStatus Swallowed
             LateInvariant CaughtWithoutCause
     );
 }

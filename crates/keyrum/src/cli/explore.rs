@@ -126,7 +126,7 @@ impl From<LabExplore> for ExploreOptions {
         let nodes = args.nodes.map(|nodes| OsString::from(format!("--nodes={nodes}")));
         let deployment = args.settings.deployment;
         Self {
-            command: args.command,
+            program: args.command,
             setup: args.setup,
             check: args.check,
             role: args.role.request(),

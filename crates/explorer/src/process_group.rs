@@ -1,8 +1,8 @@
-//! Runs the command that the user gave to `keyrum lab explore`, and cleans up its processes. The `session` module
-//! starts one [`GuardedCommand`] for each run in a new process.
+//! Runs the program that the user gave to `keyrum lab explore`, and cleans up its processes. The `session` module
+//! starts one [`GuardedProgram`] for each run in a new process.
 //!
 //! The processes must end with the run, even if the explorer is killed. A small shell, the *guard*, therefore leads the
-//! command's process group and reads a pipe from the explorer. The pipe closes when the run or the explorer ends, and
+//! program's process group and reads a pipe from the explorer. The pipe closes when the run or the explorer ends, and
 //! the guard then kills the group.
 
 use std::io;
@@ -50,15 +50,15 @@ impl Guard {
     }
 }
 
-/// A running command. Dropping it kills all of its processes.
-pub(crate) struct GuardedCommand {
+/// A running program. Dropping it kills all of its processes.
+pub(crate) struct GuardedProgram {
     child: Child,
     guard: Guard,
     output: OutputCapture,
 }
 
-impl GuardedCommand {
-    /// Starts a prepared command, and captures its output. If `echo_output` is set, the output is also printed.
+impl GuardedProgram {
+    /// Starts a prepared program, and captures its output. If `echo_output` is set, the output is also printed.
     pub(crate) fn start(mut command: Command, recorder: &Recorder, echo_output: bool) -> io::Result<Self> {
         let guard = Guard::start()?;
         command.process_group(guard.group).stdin(Stdio::null());
@@ -67,20 +67,20 @@ impl GuardedCommand {
         Ok(Self { child, guard, output })
     }
 
-    /// Waits until the command has ended, and returns its exit status.
+    /// Waits until the program has ended, and returns its exit status.
     pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
         self.child.wait().await
     }
 
-    /// Kills the command's remaining processes, and returns its output.
+    /// Kills the program's remaining processes, and returns its output.
     pub(crate) async fn finish(mut self) -> io::Result<Vec<OutputLine>> {
         self.guard.kill_group().await?;
 
-        // The command may have left the process group, as `setsid` and `timeout` do.
+        // The program may have left the process group, as `setsid` and `timeout` do.
         if self.child.try_wait()?.is_none() {
             let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());
             if let Some(pid) = pid.and_then(Pid::from_raw) {
-                // This fails unless the command leads a group of its own.
+                // This fails unless the program leads a group of its own.
                 let _ = kill_process_group(pid, Signal::KILL);
             }
             self.child.kill().await?;
