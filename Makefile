@@ -16,7 +16,7 @@ CLIPPY = CARGO_BUILD_WARNINGS=deny $(CARGO) clippy
 PIP = python3 -m pip install --quiet --disable-pip-version-check --upgrade --target $(TARGET)/$(1)
 # Runs targets in a make of their own without this one's job server, which would limit cargo to one job.
 LANE = env MAKEFLAGS= $(MAKE)
-# Parts and flags for `make bench`. BENCH_ARGS=encrypt runs one part, and only prints its results.
+# Benchmarks and flags for `make bench`. BENCH_ARGS=encrypt runs one benchmark, and only prints its results.
 BENCH_ARGS ?= --write
 # A command that succeeds if a browser that the tests support is installed.
 HAS_BROWSER = command -v chromium || command -v chromium-browser || command -v google-chrome

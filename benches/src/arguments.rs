@@ -7,9 +7,9 @@ use std::path::PathBuf;
 pub(crate) const HELP: &str = "\
 Measures Keyrum against baselines on this machine, and prints the results.
 
-  keyrum-benches [PART]... [OPTION]...
+  keyrum-benches [BENCHMARK]... [OPTION]...
 
-Parts (all of them, unless some are named):
+Benchmarks (all of them, unless some are named):
 
   create      CreateKey on three nodes, against puts to three etcd members
   encrypt     Encrypt on a leader, against a bare server
@@ -33,7 +33,7 @@ Parts (all of them, unless some are named):
 Options:
 
   --write         update benches/results.json, and the pages that show it;
-                  with only some parts, the existing results must be of the same build
+                  with only some benchmarks, the existing results must be of the same build
   --seconds S     length of a time slice [default: 1.5]
   --keys N        number of keys for `keys` and `backup` [default: 1000000]
   --data DIR      directory for the clusters' data [default: the temporary directory]
@@ -50,7 +50,7 @@ Comparisons with a baseline that is not installed are skipped. See benches/READM
 
 /// One benchmark, which can be run alone. `Display` gives its name on the command line and in `results.json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum Benchmark {
     Encrypt,
     Endpoint,
     Create,
@@ -71,8 +71,8 @@ pub(crate) enum Part {
     Sim,
 }
 
-impl Part {
-    /// All parts in the order of a full run, which is also the order of the headline rows.
+impl Benchmark {
+    /// All benchmarks in the order of a full run, which is also the order of the headline rows.
     pub(crate) const ALL: [Self; 18] = [
         Self::Create,
         Self::Encrypt,
@@ -94,13 +94,13 @@ impl Part {
         Self::Sim,
     ];
 
-    /// Returns whether the part has rows in the project's README, for which it measures the packaged binary too.
+    /// Returns whether the benchmark has rows in the project's README, for which it measures the packaged binary too.
     pub(crate) fn measures_packaged(self) -> bool {
         matches!(self, Self::Fixture | Self::OtherEmulators)
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for Benchmark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Encrypt => "encrypt",
@@ -147,7 +147,7 @@ impl EmulatorCommand {
 /// The parsed command line. [`HELP`] describes each option.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Arguments {
-    pub(crate) parts: Vec<Part>,
+    pub(crate) benchmarks: Vec<Benchmark>,
     pub(crate) write: bool,
     pub(crate) slice_seconds: f64,
     pub(crate) keys: usize,
@@ -163,7 +163,7 @@ impl Arguments {
     /// Parses the arguments after the program name. Returns `None` for `--help`.
     pub(crate) fn parse(args: &[String]) -> Result<Option<Self>, String> {
         let mut arguments = Self {
-            parts: Vec::new(),
+            benchmarks: Vec::new(),
             write: false,
             slice_seconds: 1.5,
             keys: 1_000_000,
@@ -195,10 +195,10 @@ impl Arguments {
                     let keys = keys.filter(|keys| (1..=5_000_000).contains(keys));
                     arguments.keys = keys.ok_or("--keys takes 1 to 5000000")?;
                 }
-                "all" => arguments.parts.extend(Part::ALL),
-                name => match Part::ALL.into_iter().find(|part| part.to_string() == name) {
-                    Some(part) => arguments.parts.push(part),
-                    None => return Err(format!("there is no part {name:?}; see --help")),
+                "all" => arguments.benchmarks.extend(Benchmark::ALL),
+                name => match Benchmark::ALL.into_iter().find(|benchmark| benchmark.to_string() == name) {
+                    Some(benchmark) => arguments.benchmarks.push(benchmark),
+                    None => return Err(format!("there is no benchmark {name:?}; see --help")),
                 },
             }
         }
@@ -206,12 +206,12 @@ impl Arguments {
         if arguments.commit.is_some() && arguments.keyrum.is_none() && arguments.packaged.is_none() {
             return Err("--commit describes the binaries in --keyrum and --packaged; name one, or omit it".to_owned());
         }
-        if arguments.parts.is_empty() {
-            arguments.parts.extend(Part::ALL);
+        if arguments.benchmarks.is_empty() {
+            arguments.benchmarks.extend(Benchmark::ALL);
         }
-        if arguments.packaged.is_some() && !arguments.parts.iter().any(|part| part.measures_packaged()) {
+        if arguments.packaged.is_some() && !arguments.benchmarks.iter().any(|benchmark| benchmark.measures_packaged()) {
             return Err(
-                "only `fixture` and `peers` measure --packaged; for other parts, name it with --keyrum".to_owned()
+                "only `fixture` and `peers` measure --packaged; for other benchmarks, name it with --keyrum".to_owned()
             );
         }
         Ok(Some(arguments))
@@ -227,13 +227,13 @@ mod tests {
         Arguments::parse(&words)
     }
 
-    /// Catches a part that cannot be selected by name or is missing from the help, and invalid options that are
+    /// Catches a benchmark that cannot be selected by name or is missing from the help, and invalid options that are
     /// accepted.
     #[test]
-    fn parts_are_found_by_name() {
-        for part in Part::ALL {
-            assert_eq!(parse(&part.to_string()).unwrap().unwrap().parts, [part]);
-            assert!(HELP.contains(&format!("\n  {part} ")), "{part}");
+    fn benchmarks_are_found_by_name() {
+        for benchmark in Benchmark::ALL {
+            assert_eq!(parse(&benchmark.to_string()).unwrap().unwrap().benchmarks, [benchmark]);
+            assert!(HELP.contains(&format!("\n  {benchmark} ")), "{benchmark}");
         }
         assert_eq!(parse("").unwrap(), parse("all").unwrap());
         assert_eq!(parse("create --seconds 3 --write").unwrap().unwrap().slice_seconds, 3.0);
@@ -241,7 +241,7 @@ mod tests {
         assert!(parse("--seconds -1").is_err() && parse("--keys 0").is_err());
         assert_eq!(parse("--keys 5000").unwrap().unwrap().keys, 5_000);
         assert!(parse("--commit HEAD").is_err() && parse("--keyrum k --commit HEAD").is_ok());
-        assert_eq!(parse("--packaged k --commit HEAD").unwrap().unwrap().parts, Part::ALL);
+        assert_eq!(parse("--packaged k --commit HEAD").unwrap().unwrap().benchmarks, Benchmark::ALL);
         assert!(parse("peers --packaged k").is_ok() && parse("fixture --packaged k").is_ok());
         assert!(parse("keys --packaged k").is_err());
         assert_eq!(parse("--emulator a=b=c").unwrap().unwrap().emulators[0].command, "b=c");

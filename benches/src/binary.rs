@@ -93,7 +93,7 @@ impl Binary {
             return Ok(());
         }
         let path = path.display();
-        Err(format!("{path} changed during the run, so the last part is discarded; run again").into())
+        Err(format!("{path} changed during the run, so the last benchmark is discarded; run again").into())
     }
 
     /// Returns the first 16 digits of the hash, which are enough to distinguish binaries.

@@ -1,15 +1,16 @@
 //! `keyrum-benches` measures Keyrum's performance relative to known baselines, in one run on one machine.
 //!
-//! A run consists of *parts*. Each part is a module in `parts`, whose comment states the question that it measures and
-//! an estimate made beforehand. Most parts run the `keyrum` binary as users do, next to a baseline such as etcd or a
-//! bare hyper server (this binary, started a second time). Keyrum and the baseline take turns in short time slices, so
-//! that background load on the machine affects both equally.
+//! A run consists of benchmarks. Each is a module in `benchmarks`, whose comment states the question that it measures
+//! and an estimate made beforehand. Most benchmarks run the `keyrum` binary as users do, next to a baseline such as
+//! etcd or a bare hyper server (this binary, started a second time). Keyrum and the baseline take turns in short time
+//! slices, so that background load on the machine affects both equally.
 //!
 //! This code never runs in the simulator, so it uses clocks, tasks and sockets directly.
 #![expect(clippy::disallowed_methods, reason = "benchmarks use the real clock, tasks and sockets")]
 
 mod arguments;
 mod bare_server;
+mod benchmarks;
 mod binary;
 mod callgrind;
 mod client;
@@ -18,7 +19,6 @@ mod etcd;
 mod haproxy;
 mod load;
 mod machine;
-mod parts;
 mod process;
 mod relay;
 mod report;
@@ -34,21 +34,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use arguments::{Arguments, EmulatorCommand, Part};
+use arguments::{Arguments, Benchmark, EmulatorCommand};
 use binary::Binary;
 use machine::Machine;
 use report::Report;
-use results::{Build, Ending, PartResult, Results, Run, files, markdown};
+use results::{BenchmarkResult, Build, Ending, Results, Run, files, markdown};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The allocator of `keyrum`, so that the bare server does not pay for a slower one.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// An error that ends a part or the whole run. It is only printed, so its message must explain what to do.
+/// An error that ends a benchmark or the whole run. It is only printed, so its message must explain what to do.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// The settings that every part receives.
+/// The settings that every benchmark receives.
 #[derive(Clone)]
 struct RunSettings {
     /// The `keyrum` binary to measure.
@@ -57,9 +57,9 @@ struct RunSettings {
     packaged: Option<PathBuf>,
     /// The parent of all clusters' data directories, so that they share one disk.
     data_dir: PathBuf,
-    /// The length of a time slice, in seconds. Parts express the length of a turn as a multiple of it.
+    /// The length of a time slice, in seconds. Benchmarks express the length of a turn as a multiple of it.
     slice_seconds: f64,
-    /// How many keys the parts `keys` and `backup` create.
+    /// How many keys the benchmarks `keys` and `backup` create.
     keys: usize,
     /// The versions of etcd to compare with.
     etcds: Vec<etcd::EtcdBinary>,
@@ -112,9 +112,9 @@ fn exit_code(outcome: Result<(), Failure>) -> ExitCode {
     }
 }
 
-/// Measures the requested parts, and prints the results. Fails if a part did not complete.
+/// Measures the requested benchmarks, and prints the results. Fails if a benchmark did not complete.
 fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let (root, parts) = (binary::repository(), &arguments.parts);
+    let (root, benchmarks) = (binary::repository(), &arguments.benchmarks);
     if arguments.write {
         files::check_readme(root)?;
     }
@@ -142,7 +142,8 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         machine: machine.identity(),
     };
 
-    let mut saved = arguments.write.then(|| Results::resume(files::load(root), build.clone(), parts)).transpose()?;
+    let mut saved =
+        arguments.write.then(|| Results::resume(files::load(root), build.clone(), benchmarks)).transpose()?;
     if build.benches_profile != "dist" {
         eprintln!(
             "keyrum-benches was not built with the `dist` profile: the load generator and the baselines are slower"
@@ -154,71 +155,73 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     eprintln!("Measuring {} on {}; {}\n", binary.origin(), build.machine, run.conditions);
 
-    // `printed` holds only this run's results. `saved` is written after each part, so an interrupted run keeps them.
+    // `printed` holds only this run's results. `saved` is written after each benchmark, so an interrupted run keeps
+    // them.
     let mut printed = Results::new(build);
-    let record = |part, result: PartResult| {
+    let on_end = |benchmark, result: BenchmarkResult| {
         binary.check_unchanged(&settings.keyrum)?;
         if let (Some(binary), Some(path)) = (&packaged, &settings.packaged) {
             binary.check_unchanged(path)?;
         }
-        printed.record(part, result.clone());
+        printed.record(benchmark, result.clone());
         saved.as_mut().map_or(Ok(()), |saved| {
-            saved.record(part, result);
+            saved.record(benchmark, result);
             files::save(root, saved)
         })
     };
     // The load generator shares the machine with the servers that it measures, so it stays on one thread.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let outcome = runtime.block_on(measure_all(parts, &settings, &run, record));
+    let outcome = runtime.block_on(measure_all(benchmarks, &settings, &run, on_end));
     // Ignore a closed pipe, as with `| head`, so that the temporary directory is still removed.
-    let _ = std::io::stdout().write_all(markdown::terminal_output(&printed, parts).as_bytes());
+    let _ = std::io::stdout().write_all(markdown::terminal_output(&printed, benchmarks).as_bytes());
     outcome?;
     if arguments.write {
         eprintln!("Wrote {}", files::WRITTEN.join(", "));
     }
 
-    let unfinished: Vec<_> = printed.unfinished(parts).iter().map(Part::to_string).collect();
+    let unfinished: Vec<_> = printed.unfinished(benchmarks).iter().map(Benchmark::to_string).collect();
     if unfinished.is_empty() {
         return Ok(());
     }
-    let parts = unfinished.join(" ");
-    Err(format!("not every part completed; run again with the same options and these parts: {parts}").into())
+    let benchmarks = unfinished.join(" ");
+    Err(format!("not every benchmark completed; run again with the same options and these benchmarks: {benchmarks}")
+        .into())
 }
 
-/// Measures the parts until a signal arrives, and passes each to `record` as soon as it has ended.
+/// Measures the benchmarks until a signal arrives, and passes each to `on_end` as soon as it has ended.
 async fn measure_all(
-    parts: &[Part],
+    benchmarks: &[Benchmark],
     settings: &RunSettings,
     run: &Run,
-    mut record: impl FnMut(Part, PartResult) -> Result<(), Failure>,
+    mut on_end: impl FnMut(Benchmark, BenchmarkResult) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
     let run_began = Instant::now();
-    for &part in parts {
-        eprintln!("== {part}");
+    for &benchmark in benchmarks {
+        eprintln!("== {benchmark}");
         let (began, mut report) = (Instant::now(), Report::default());
         let measuring = async {
-            // Lets the runtime see a signal that arrived during a part that never yields.
+            // Lets the runtime see a signal that arrived during a benchmark that never yields.
             tokio::time::sleep(process::POLL_INTERVAL).await;
-            measure(part, settings, &mut report).await
+            measure(benchmark, settings, &mut report).await
         };
         let ending = tokio::select! {
             biased;
-            // Cancelling the part drops its `ChildGuard`s, which kill the processes that it started.
+            // Cancelling the benchmark drops its `ChildGuard`s, which kill the processes that it started.
             () = wait_for_signal(&mut signals) => Ending::Interrupted,
             outcome = measuring => match outcome {
                 Ok(()) => Ending::Completed,
                 Err(failure) => {
-                    eprintln!("== {part} failed: {failure}");
+                    eprintln!("== {benchmark} failed: {failure}");
                     Ending::Failed(failure.to_string())
                 }
             },
         };
         let (seconds, total) = (began.elapsed().as_secs(), run_began.elapsed().as_secs());
-        eprintln!("== {part} took {seconds} s; {} min {} s in total\n", total / 60, total % 60);
+        eprintln!("== {benchmark} took {seconds} s; {} min {} s in total\n", total / 60, total % 60);
         let is_interrupted = ending == Ending::Interrupted;
         let run = run.clone();
-        record(part, PartResult { run, seconds, ending, report })?;
+        on_end(benchmark, BenchmarkResult { run, seconds, ending, report })?;
         if is_interrupted {
             break;
         }
@@ -226,26 +229,26 @@ async fn measure_all(
     Ok(())
 }
 
-async fn measure(part: Part, settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
-    match part {
-        Part::Encrypt => parts::encrypt::run(settings, report).await,
-        Part::Endpoint => parts::endpoint::run(settings, report).await,
-        Part::Create => parts::create_key::run(settings, report).await,
-        Part::Instructions => parts::instructions::run(settings, report).await,
-        Part::Failover => parts::failover::run(settings, report).await,
-        Part::Handover => parts::handover::run(settings, report).await,
-        Part::Keys => parts::many_keys::run(settings, report).await,
-        Part::Propagation => parts::multi_region::propagation::run(settings, report).await,
-        Part::Rotations => parts::multi_region::rotations::run(settings, report).await,
-        Part::Fixture => parts::test_fixture::run(settings, report).await,
-        Part::FailoverCheck => parts::failover_check::run(settings, report).await,
-        Part::LargeAccount => parts::large_account::run(settings, report).await,
-        Part::Backup => parts::backup::run(settings, report).await,
-        Part::History => parts::history::run(settings, report).await,
-        Part::Dev => parts::dev::run(settings, report).await,
-        Part::OtherEmulators => parts::other_emulators::run(settings, report).await,
-        Part::SecurityOverhead => parts::security_overhead::run(settings, report).await,
-        Part::Sim => parts::sim::run(settings, report),
+async fn measure(benchmark: Benchmark, settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
+    match benchmark {
+        Benchmark::Encrypt => benchmarks::encrypt::run(settings, report).await,
+        Benchmark::Endpoint => benchmarks::endpoint::run(settings, report).await,
+        Benchmark::Create => benchmarks::create_key::run(settings, report).await,
+        Benchmark::Instructions => benchmarks::instructions::run(settings, report).await,
+        Benchmark::Failover => benchmarks::failover::run(settings, report).await,
+        Benchmark::Handover => benchmarks::handover::run(settings, report).await,
+        Benchmark::Keys => benchmarks::many_keys::run(settings, report).await,
+        Benchmark::Propagation => benchmarks::multi_region::propagation::run(settings, report).await,
+        Benchmark::Rotations => benchmarks::multi_region::rotations::run(settings, report).await,
+        Benchmark::Fixture => benchmarks::test_fixture::run(settings, report).await,
+        Benchmark::FailoverCheck => benchmarks::failover_check::run(settings, report).await,
+        Benchmark::LargeAccount => benchmarks::large_account::run(settings, report).await,
+        Benchmark::Backup => benchmarks::backup::run(settings, report).await,
+        Benchmark::History => benchmarks::history::run(settings, report).await,
+        Benchmark::Dev => benchmarks::dev::run(settings, report).await,
+        Benchmark::OtherEmulators => benchmarks::other_emulators::run(settings, report).await,
+        Benchmark::SecurityOverhead => benchmarks::security_overhead::run(settings, report).await,
+        Benchmark::Sim => benchmarks::sim::run(settings, report),
     }
 }
 

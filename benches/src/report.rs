@@ -1,4 +1,4 @@
-//! Collects what one part (one benchmark) reports, and prints it to standard error as progress.
+//! Collects what one benchmark reports, and prints it to standard error as progress.
 
 use serde::{Deserialize, Serialize};
 

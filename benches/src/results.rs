@@ -1,4 +1,4 @@
-//! The results of all parts (benchmarks) for one build on one machine, and the rule for adding to them.
+//! The results of all benchmarks for one build on one machine, and the rule for adding to them.
 //!
 //! Invariant: every row in a [`Results`] was measured with the same binaries of one commit, the same profile of this
 //! program and the same machine.
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::arguments::Part;
+use crate::arguments::Benchmark;
 use crate::binary::Binary;
 use crate::report::Report;
 use crate::row::Row;
@@ -55,7 +55,7 @@ pub(crate) struct Run {
     pub(crate) conditions: String,
 }
 
-/// How a part ended.
+/// How a benchmark ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Ending {
@@ -64,9 +64,9 @@ pub(crate) enum Ending {
     Failed(String),
 }
 
-/// The report of one part, with the run that produced it, its duration and how it ended.
+/// The report of one benchmark, with the run that produced it, its duration and how it ended.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct PartResult {
+pub(crate) struct BenchmarkResult {
     pub(crate) run: Run,
     pub(crate) seconds: u64,
     pub(crate) ending: Ending,
@@ -77,24 +77,26 @@ pub(crate) struct PartResult {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Results {
     build: Build,
-    /// The result of each part, by the part's name.
-    parts: BTreeMap<String, PartResult>,
+    /// The result of each benchmark, by the benchmark's name.
+    #[serde(rename = "parts")]
+    benchmarks: BTreeMap<String, BenchmarkResult>,
 }
 
 impl Results {
     /// Creates empty results.
     pub(crate) fn new(build: Build) -> Self {
-        Self { build, parts: BTreeMap::new() }
+        Self { build, benchmarks: BTreeMap::new() }
     }
 
-    /// Returns the results that a run of `parts` adds to. `stored` is the existing results, or the reason why there are
-    /// none.
+    /// Returns the results that a run of `benchmarks` adds to. `stored` is the existing results, or the reason why
+    /// there are none.
     ///
     /// A full run replaces the results of another build. A partial run is rejected in that case, because it would mix
     /// two builds.
-    pub(crate) fn resume(stored: Result<Self, String>, build: Build, parts: &[Part]) -> Result<Self, String> {
-        let is_full = Part::ALL.iter().all(|part| parts.contains(part));
-        let omits_packaged = build.packaged.is_none() && parts.iter().any(|part| part.measures_packaged());
+    pub(crate) fn resume(stored: Result<Self, String>, build: Build, benchmarks: &[Benchmark]) -> Result<Self, String> {
+        let is_full = Benchmark::ALL.iter().all(|benchmark| benchmarks.contains(benchmark));
+        let omits_packaged =
+            build.packaged.is_none() && benchmarks.iter().any(|benchmark| benchmark.measures_packaged());
         let stored = stored.and_then(|stored| match build.difference(&stored.build) {
             None => Ok(stored),
             Some(other) => Err(format!("the existing results come from {other}")),
@@ -116,7 +118,7 @@ impl Results {
             Err(_) if is_full => Self::new(build),
             Err(cause) => {
                 return Err(format!(
-                    "cannot write only some parts: {cause}. Run `make bench` to measure every part, or omit --write \
+                    "cannot write only some benchmarks: {cause}. Run `make bench` to measure all, or omit --write \
                      to only print these"
                 ));
             }
@@ -133,36 +135,38 @@ impl Results {
         }
     }
 
-    /// Stores a part's result. An incomplete attempt replaces the previous result only if it has more rows. Otherwise
-    /// the previous rows are kept, and marked as failed if the attempt failed.
-    pub(crate) fn record(&mut self, part: Part, new: PartResult) {
-        match self.parts.get_mut(&part.to_string()) {
+    /// Stores a benchmark's result. An incomplete attempt replaces the previous result only if it has more rows.
+    /// Otherwise the previous rows are kept, and marked as failed if the attempt failed.
+    pub(crate) fn record(&mut self, benchmark: Benchmark, new: BenchmarkResult) {
+        match self.benchmarks.get_mut(&benchmark.to_string()) {
             Some(old) if new.ending != Ending::Completed && old.report.rows.len() >= new.report.rows.len() => {
                 if let Ending::Failed(reason) = new.ending {
                     old.ending = Ending::Failed(format!("{reason} (in the run of {})", new.run.started));
                 }
             }
-            _ => drop(self.parts.insert(part.to_string(), new)),
+            _ => drop(self.benchmarks.insert(benchmark.to_string(), new)),
         }
     }
 
     /// Returns those of `requested` that have not completed.
-    pub(crate) fn unfinished(&self, requested: &[Part]) -> Vec<Part> {
-        let is_done = |part: &Part| self.part(*part).is_some_and(|part| part.ending == Ending::Completed);
-        requested.iter().copied().filter(|part| !is_done(part)).collect()
+    pub(crate) fn unfinished(&self, requested: &[Benchmark]) -> Vec<Benchmark> {
+        let is_done = |benchmark: &Benchmark| {
+            self.benchmark(*benchmark).is_some_and(|benchmark| benchmark.ending == Ending::Completed)
+        };
+        requested.iter().copied().filter(|benchmark| !is_done(benchmark)).collect()
     }
 
-    fn part(&self, part: Part) -> Option<&PartResult> {
-        self.parts.get(&part.to_string())
+    fn benchmark(&self, benchmark: Benchmark) -> Option<&BenchmarkResult> {
+        self.benchmarks.get(&benchmark.to_string())
     }
 
-    /// Returns the stored parts in the order of a full run.
-    fn in_order(&self) -> impl Iterator<Item = (Part, &PartResult)> {
-        Part::ALL.into_iter().filter_map(|part| Some((part, self.part(part)?)))
+    /// Returns the stored benchmarks in the order of a full run.
+    fn in_order(&self) -> impl Iterator<Item = (Benchmark, &BenchmarkResult)> {
+        Benchmark::ALL.into_iter().filter_map(|benchmark| Some((benchmark, self.benchmark(benchmark)?)))
     }
 
     fn rows(&self) -> impl Iterator<Item = &Row> {
-        self.in_order().flat_map(|(_, part)| &part.report.rows)
+        self.in_order().flat_map(|(_, benchmark)| &benchmark.report.rows)
     }
 
     /// Returns the headline rows with their scores.

@@ -25,7 +25,7 @@ impl Signer<'_> {
         let string_to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", sha256(canonical.as_bytes()));
         // The signing key is a chain of HMACs over the scope's day, Region, service and terminator.
         let initial_key = format!("AWS4{secret}").into_bytes();
-        let key = scope.split('/').fold(initial_key, |key, part| mac(&key, part));
+        let key = scope.split('/').fold(initial_key, |key, element| mac(&key, element));
         let signature = hex(&mac(&key, &string_to_sign));
         format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope}, SignedHeaders={names}, Signature={signature}")
     }

@@ -1,4 +1,4 @@
-//! Tests of merging, rendering and storing results. A *part* is one benchmark, and a *full run* measures all parts.
+//! Tests of merging, rendering and storing results. A *full run* measures all benchmarks.
 
 use super::markdown::{BEGIN, END, SECTIONS};
 use super::*;
@@ -18,8 +18,8 @@ fn build() -> Build {
     }
 }
 
-/// Returns a part's result with these rows. Rows with a score are headline rows.
-fn part_result(ending: Ending, rows: &[(&str, Option<f64>)]) -> PartResult {
+/// Returns a benchmark's result with these rows. Rows with a score are headline rows.
+fn benchmark_result(ending: Ending, rows: &[(&str, Option<f64>)]) -> BenchmarkResult {
     let mut report = Report::default();
     report.baseline("etcd 3.4.23");
     for &(label, score) in rows {
@@ -27,19 +27,19 @@ fn part_result(ending: Ending, rows: &[(&str, Option<f64>)]) -> PartResult {
         report.row(Row { target: score.map(Target::Limit), ..row });
     }
     let run = Run { started: "2026-01-02T03:04:05Z".to_owned(), conditions: "idle".to_owned() };
-    PartResult { run, seconds: 1, ending, report }
+    BenchmarkResult { run, seconds: 1, ending, report }
 }
 
 fn stored() -> Results {
     let mut results = Results::new(build());
-    results.record(Part::Backup, part_result(Ending::Completed, &[("Restore", None)]));
+    results.record(Benchmark::Backup, benchmark_result(Ending::Completed, &[("Restore", None)]));
     let rows = [("Latency", None), ("Throughput", Some(0.5))];
-    results.record(Part::Create, part_result(Ending::Completed, &rows));
+    results.record(Benchmark::Create, benchmark_result(Ending::Completed, &rows));
     results
 }
 
-fn labels(results: &Results, part: Part) -> Vec<&str> {
-    let rows = &results.part(part).unwrap().report.rows;
+fn labels(results: &Results, benchmark: Benchmark) -> Vec<&str> {
+    let rows = &results.benchmark(benchmark).unwrap().report.rows;
     rows.iter().map(|row| row.label.as_str()).collect()
 }
 
@@ -51,55 +51,55 @@ fn only_a_full_run_replaces_another_build() {
     others[1].benches_profile = "release".to_owned();
     others[2].machine = "4 cores".to_owned();
     for (other, cause) in others.into_iter().zip(["keyrum binary", "profile", "machine"]) {
-        let all_but_one = &Part::ALL[1..];
+        let all_but_one = &Benchmark::ALL[1..];
         let error = Results::resume(Ok(stored()), other.clone(), all_but_one).unwrap_err();
         assert!(error.contains(&format!("another {cause}")), "{error}");
         assert!(error.contains("Run `make bench`"), "{error}");
-        let replaced = Results::resume(Ok(stored()), other.clone(), &Part::ALL);
+        let replaced = Results::resume(Ok(stored()), other.clone(), &Benchmark::ALL);
         assert_eq!(replaced, Ok(Results::new(other)));
     }
     let none = || Err("no file".to_owned());
-    assert!(Results::resume(none(), build(), &[Part::Dev]).is_err());
-    assert!(Results::resume(none(), build(), &Part::ALL).is_ok());
+    assert!(Results::resume(none(), build(), &[Benchmark::Dev]).is_err());
+    assert!(Results::resume(none(), build(), &Benchmark::ALL).is_ok());
 }
 
-/// Catches a repeated part that drops other parts, keeps its own old rows, or loses the binary's commit.
+/// Catches a repeated benchmark that drops other benchmarks, keeps its own old rows, or loses the binary's commit.
 #[test]
-fn a_part_of_the_same_binary_is_merged() {
+fn a_benchmark_of_the_same_binary_is_merged() {
     let mut unknown_commit = build();
     unknown_commit.keyrum.source = BinarySource::Unknown;
-    let mut results = Results::resume(Ok(stored()), unknown_commit, &[Part::Create]).unwrap();
+    let mut results = Results::resume(Ok(stored()), unknown_commit, &[Benchmark::Create]).unwrap();
     assert_eq!(results, stored());
-    results.record(Part::Create, part_result(Ending::Completed, &[("New", None)]));
-    assert_eq!(labels(&results, Part::Create), ["New"]);
-    assert_eq!(labels(&results, Part::Backup), ["Restore"]);
+    results.record(Benchmark::Create, benchmark_result(Ending::Completed, &[("New", None)]));
+    assert_eq!(labels(&results, Benchmark::Create), ["New"]);
+    assert_eq!(labels(&results, Benchmark::Backup), ["Restore"]);
 }
 
 /// Catches a failure or an interruption that loses rows, and a failure that the page hides.
 #[test]
-fn an_incomplete_part_loses_no_rows() {
+fn an_incomplete_benchmark_loses_no_rows() {
     let mut results = stored();
-    results.record(Part::Create, part_result(Ending::Interrupted, &[("New", None)]));
+    results.record(Benchmark::Create, benchmark_result(Ending::Interrupted, &[("New", None)]));
     assert_eq!(results, stored());
     let failed = || Ending::Failed("disk\nfull".to_owned());
-    results.record(Part::Create, part_result(failed(), &[]));
-    results.record(Part::Dev, part_result(failed(), &[("Idle", None)]));
-    assert_eq!(labels(&results, Part::Create), ["Latency", "Throughput"]);
-    assert_eq!(labels(&results, Part::Dev), ["Idle"]);
+    results.record(Benchmark::Create, benchmark_result(failed(), &[]));
+    results.record(Benchmark::Dev, benchmark_result(failed(), &[("Idle", None)]));
+    assert_eq!(labels(&results, Benchmark::Create), ["Latency", "Throughput"]);
+    assert_eq!(labels(&results, Benchmark::Dev), ["Idle"]);
     let page = markdown::page(&results);
     for expected in ["`create` failed: disk full", "`dev` failed", "`keys` was not measured"] {
         assert!(page.contains(expected), "{expected}");
     }
-    results.record(Part::Dev, part_result(Ending::Completed, &[("Idle", None)]));
-    assert_eq!(results.unfinished(&[Part::Create, Part::Dev]), [Part::Create]);
+    results.record(Benchmark::Dev, benchmark_result(Ending::Completed, &[("Idle", None)]));
+    assert_eq!(results.unfinished(&[Benchmark::Create, Benchmark::Dev]), [Benchmark::Create]);
 }
 
-/// Catches a part whose rows no section shows, or that two sections show.
+/// Catches a benchmark whose rows no section shows, or that two sections show.
 #[test]
-fn every_part_has_one_section() {
-    for part in Part::ALL {
-        let sections = SECTIONS.iter().filter(|(_, parts)| parts.contains(&part));
-        assert_eq!(sections.count(), 1, "{part}");
+fn every_benchmark_has_one_section() {
+    for benchmark in Benchmark::ALL {
+        let sections = SECTIONS.iter().filter(|(_, benchmarks)| benchmarks.contains(&benchmark));
+        assert_eq!(sections.count(), 1, "{benchmark}");
     }
 }
 
@@ -127,7 +127,7 @@ fn the_page_starts_with_provenance_and_headlines() {
 fn bars_start_at_the_target() {
     let rows = [("a < `b`", Some(0.5)), ("free", Some(f64::INFINITY)), ("close", Some(0.9999))];
     let mut results = Results::new(build());
-    results.record(Part::Dev, part_result(Ending::Completed, &rows));
+    results.record(Benchmark::Dev, benchmark_result(Ending::Completed, &rows));
     let svg = plot::svg(&results.headlines());
     // The target is at x = 590. A doubling is 60 wide, and a bar is cut off after three.
     for text in [
@@ -170,29 +170,29 @@ fn the_packaged_binary_has_the_same_commit() {
         let source = BinarySource::Stated { commit: commit.to_owned() };
         Build { packaged: Some(Binary { sha256: sha256.to_owned(), source, ..build().keyrum }), ..build() }
     };
-    let resume = |stored: &Results, build| Results::resume(Ok(stored.clone()), build, &[Part::OtherEmulators]);
+    let resume = |stored: &Results, build| Results::resume(Ok(stored.clone()), build, &[Benchmark::OtherEmulators]);
     assert!(resume(&stored(), with_packaged("bb", "decade00")).unwrap_err().contains("one commit"));
 
     let both = resume(&stored(), with_packaged("bb", "c0ffee00")).unwrap();
     assert!(resume(&both, with_packaged("cc", "c0ffee00")).unwrap_err().contains("another keyrum binary"));
     assert!(resume(&both, build()).unwrap_err().contains("--packaged"));
-    assert!(Results::resume(Ok(both.clone()), build(), &[Part::Fixture]).unwrap_err().contains("--packaged"));
-    assert!(Results::resume(Ok(both.clone()), build(), &Part::ALL).unwrap_err().contains("--packaged"));
-    assert_eq!(Results::resume(Ok(both.clone()), build(), &[Part::Keys]), Ok(both));
+    assert!(Results::resume(Ok(both.clone()), build(), &[Benchmark::Fixture]).unwrap_err().contains("--packaged"));
+    assert!(Results::resume(Ok(both.clone()), build(), &Benchmark::ALL).unwrap_err().contains("--packaged"));
+    assert_eq!(Results::resume(Ok(both.clone()), build(), &[Benchmark::Keys]), Ok(both));
 }
 
 /// Catches the packaged binary's figure in the README, a shorter time that counts as slower, a winner within the error
 /// of measurement, and pages that disagree.
 #[test]
 fn both_pages_show_the_same_comparisons() {
-    let mut part = part_result(Ending::Completed, &[("Internal", None)]);
+    let mut benchmark = benchmark_result(Ending::Completed, &[("Internal", None)]);
     let rate = Row::new("Rate", "", 100.0, Unit::PerSecond).against("etcd", 250.0);
-    part.report.row(rate.with_packaged_ratio(1.5).in_readme());
-    part.report.row(Row::new("Time", "", 50.0, Unit::Milliseconds).against("etcd", 100.0).in_readme());
+    benchmark.report.row(rate.with_packaged_ratio(1.5).in_readme());
+    benchmark.report.row(Row::new("Time", "", 50.0, Unit::Milliseconds).against("etcd", 100.0).in_readme());
     let close = Row::new("Close", "", 100.0, Unit::PerSecond).against("etcd", 105.0);
-    part.report.row(close.with_packaged_ratio(1.05).in_readme());
+    benchmark.report.row(close.with_packaged_ratio(1.05).in_readme());
     let mut results = Results::new(build());
-    results.record(Part::Create, part);
+    results.record(Benchmark::Create, benchmark);
 
     let table = markdown::readme_table(&results);
     let rows = "---|\n| Rate | etcd: 250/s | 0.40x, **slower** (100/s) |\n\
@@ -228,12 +228,12 @@ fn the_published_figures_match_the_stored_results() {
     }
 }
 
-/// Catches published results that have lost a part, a baseline, the fastest rival or the packaged binary.
+/// Catches published results that have lost a benchmark, a baseline, the fastest rival or the packaged binary.
 #[test]
 fn the_published_results_are_complete() {
     let results = files::load(crate::binary::repository()).unwrap();
-    assert_eq!(results.unfinished(&Part::ALL), []);
-    assert!(results.in_order().all(|(_, part)| part.report.skipped.is_empty()));
+    assert_eq!(results.unfinished(&Benchmark::ALL), []);
+    assert!(results.in_order().all(|(_, benchmark)| benchmark.report.skipped.is_empty()));
 
     let table = markdown::readme_table(&results);
     assert!(table.contains("fakecloud") && !table.contains("not measured"), "see benches/README.md:\n{table}");

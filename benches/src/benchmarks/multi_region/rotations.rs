@@ -1,4 +1,4 @@
-//! Part `rotations`: the rate of automatic rotation, and its effect on Encrypt.
+//! Benchmark `rotations`: the rate of automatic rotation, and its effect on Encrypt.
 //!
 //! **Question.** If 10,000 multi-Region keys in two or three Regions are due for rotation at once, how many are rotated
 //! per second? How does that affect the latency of Encrypt in the same Regions?
@@ -21,10 +21,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::REGIONS;
 use super::helpers::{Families, account, encode_request, wait_until_drained};
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::Connection;
 use crate::cluster::Cluster;
 use crate::load::{self, LatencyHistogram};
-use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
 use crate::row::{Row, Unit};
 use crate::turns::quantile_ms;

@@ -1,4 +1,4 @@
-//! Part `failover`: how long writes stall after the leader is killed.
+//! Benchmark `failover`: how long writes stall after the leader is killed.
 //!
 //! **Question.** For how long does a Region acknowledge no write after its leader's process is killed?
 //!
@@ -14,10 +14,10 @@ use rustix::process::Signal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::{self, KmsRequest};
 use crate::cluster::{Cluster, THREE_NODES};
 use crate::etcd::{self, EtcdBinary, EtcdCluster};
-use crate::parts::encrypt::remove_dir;
 use crate::process::signal;
 use crate::report::Report;
 use crate::row::{Row, Target, Unit};
@@ -42,7 +42,7 @@ const MARGIN_MS: f64 = 150.0;
 /// How often another write is sent to the surviving members. Earlier ones may be waiting for the dead leader.
 const TRY_EVERY: Duration = Duration::from_millis(10);
 
-/// How long to wait for a successful write before the part fails.
+/// How long to wait for a successful write before the benchmark fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where the writes of a failover are sent.

@@ -1,9 +1,10 @@
-//! Part `guarded`: the combined overhead of authentication, authorization and auditing.
+//! Benchmark `guarded`: the combined overhead of authentication, authorization and auditing.
 //!
 //! **Question.** How much do a signature, a key policy with a condition, a grant and an audit record add to an Encrypt?
 //!
-//! **Estimate.** The signature takes 2 µs (part `sigv4`), plus 1 µs if the secret is unsealed for each request. The
-//! policy and the grant take 1 µs (part `authorize`), and the audit record 1.5 µs and its share of a write. That makes
+//! **Estimate.** The signature takes 2 µs (benchmark `sigv4`), plus 1 µs if the secret is unsealed for each request.
+//! The policy and the grant take 1 µs (benchmark `authorize`), and the audit record 1.5 µs and its share of a write.
+//! That makes
 //! 5.5 µs of CPU time on the node that responds.
 //!
 //! Two clusters of three nodes take turns, and only their leaders receive requests. The baseline cluster accepts any
@@ -18,10 +19,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::{self, KmsRequest};
 use crate::cluster::{Cluster, Node, THREE_NODES};
 use crate::load::{self, connect_clients};
-use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
 use crate::row::{Row, Unit};
 use crate::signer::Signer;

@@ -1,4 +1,4 @@
-//! Part `backup`: the time and memory of backing up and restoring many keys.
+//! Benchmark `backup`: the time and memory of backing up and restoring many keys.
 //!
 //! **Question.** How long do an online backup and a restore take, and how much memory do the commands need?
 //!
@@ -11,9 +11,9 @@ use std::process::{Command, Stdio};
 
 use tokio::time::Instant;
 
+use crate::benchmarks::encrypt::remove_dir;
+use crate::benchmarks::many_keys::create_keys;
 use crate::cluster::Cluster;
-use crate::parts::encrypt::remove_dir;
-use crate::parts::many_keys::create_keys;
 use crate::process::{run_measured, wait_until_idle};
 use crate::report::Report;
 use crate::row::{Row, Unit};

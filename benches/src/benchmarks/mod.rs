@@ -1,4 +1,4 @@
-//! The individual benchmarks, called parts. Each module's comment names its part on the command line, and states the
+//! The individual benchmarks. Each module's comment names its benchmark on the command line, and states the
 //! question that it measures and an estimate made beforehand.
 
 pub(crate) mod backup;

@@ -1,4 +1,4 @@
-//! Part `handover`: how long writes stall when the leader shuts down gracefully.
+//! Benchmark `handover`: how long writes stall when the leader shuts down gracefully.
 //!
 //! **Question.** What do clients that write through the followers notice when the leader is stopped with SIGTERM?
 //!
@@ -14,10 +14,10 @@ use rustix::process::Signal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::KmsRequest;
 use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::LoadClient;
-use crate::parts::encrypt::remove_dir;
 use crate::process::{POLL_INTERVAL, signal, wait_for_exit};
 use crate::report::Report;
 use crate::row::{Row, Target, Unit};
@@ -39,7 +39,7 @@ const WRITE_AFTER_EXIT: Duration = Duration::from_secs(1);
 /// The target: the longest stall of any writer in any round, relative to a typical round's longest before the signal.
 const TARGET: f64 = 10.0;
 
-/// How long a writer may wait for its last acknowledgement before the part fails.
+/// How long a writer may wait for its last acknowledgement before the benchmark fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The acknowledgement times and errors of one writer.

@@ -1,4 +1,4 @@
-//! The first half of part `rotations`: how long a test waits for `keyrum clock advance`.
+//! The first half of benchmark `rotations`: how long a test waits for `keyrum clock advance`.
 //!
 //! **Question.** How long does the command take under `keyrum dev`, if 2,000 multi-Region keys are due for rotation?
 //!
@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::REGIONS;
 use super::helpers::{Families, wait_until_drained};
 use super::rotations::{check_all_rotated, materials};
+use crate::benchmarks::encrypt::remove_dir;
 use crate::cluster::Cluster;
-use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
 use crate::row::{Row, Unit};
 use crate::turns::median;

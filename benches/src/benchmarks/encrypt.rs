@@ -1,4 +1,4 @@
-//! Part `encrypt`: the throughput of Encrypt, compared with a bare HTTP server.
+//! Benchmark `encrypt`: the throughput of Encrypt, compared with a bare HTTP server.
 //!
 //! **Question.** How much does Keyrum add to the minimum cost of an Encrypt over HTTP, with lease reads and with
 //! linearizable reads, where the leader confirms its leadership with a quorum?
@@ -105,7 +105,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     Ok(())
 }
 
-/// Deletes a part's directory, to free disk space for the next part.
+/// Deletes a benchmark's directory, to free disk space for the next benchmark.
 pub(crate) fn remove_dir(dir: &Path) {
     // Errors can be ignored: the run's temporary directory is deleted at the end.
     let _ = std::fs::remove_dir_all(dir);

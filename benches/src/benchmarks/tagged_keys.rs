@@ -1,11 +1,11 @@
-//! The last measurement of the part `keys`: listing keys by tag, page by page, in a small and in a full account.
+//! The last measurement of the benchmark `keys`: listing keys by tag, page by page, in a small and in a full account.
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::{Connection, KmsRequest};
 use crate::cluster::{Cluster, THREE_NODES};
-use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
 use crate::row::{Row, Unit};
 use crate::turns::median;

@@ -1,4 +1,5 @@
-//! Part `endpoint`: the endpoint of `keyrum cluster up`, compared with endpoints that spread requests and with HAProxy.
+//! Benchmark `endpoint`: the endpoint of `keyrum cluster up`, compared with endpoints that spread requests and with
+//! HAProxy.
 //!
 //! **Question.** What does the endpoint gain by sending requests to the leader, where `keyrum endpoint` spreads them over
 //! the nodes? How does the proxy itself compare with HAProxy, if that sends every request to the leader too? How long
@@ -13,12 +14,12 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
+use crate::benchmarks::encrypt::{self, remove_dir};
+use crate::benchmarks::{create_key, failover};
 use crate::client;
 use crate::cluster::{Cluster, THREE_NODES, start_standalone_endpoint};
 use crate::haproxy::{self, Haproxy};
 use crate::load::{CLIENTS, LoadClient};
-use crate::parts::encrypt::{self, remove_dir};
-use crate::parts::{create_key, failover};
 use crate::report::Report;
 use crate::row::{Row, Target, Unit};
 use crate::turns::{self, MeasuredPids, Series, format_list, median};
@@ -123,7 +124,9 @@ async fn compare_throughput(settings: &RunSettings, dir: &Path, report: &mut Rep
     for workload in Workload::ALL {
         let series = compare(settings, workload, &contestants, &mut last_account, report).await?;
         if haproxy.is_some() && cluster.leader().await?.pid != leader.pid {
-            return Err("the leader changed, so HAProxy called a follower; repeat the part on an idle machine".into());
+            return Err(
+                "the leader changed, so HAProxy called a follower; repeat the benchmark on an idle machine".into()
+            );
         }
 
         let against = |index: usize, label: String, target: f64| {

@@ -1,4 +1,5 @@
-//! The rows of the part `fixture` about the cost of the KMS calls that Keyrum makes for forwarded S3, Secrets Manager and SSM.
+//! The rows of the benchmark `fixture` about the cost of the KMS calls that Keyrum makes for forwarded S3, Secrets
+//! Manager and SSM.
 //!
 //! **Question.** How much longer does a request from boto3 to moto's server take than with `--service-calls=false`? Does
 //! an object of 1 GiB still stream in constant memory?

@@ -1,4 +1,4 @@
-//! Part `create`: the throughput and latency of CreateKey, compared with etcd's puts.
+//! Benchmark `create`: the throughput and latency of CreateKey, compared with etcd's puts.
 //!
 //! **Question.** How do writes through Keyrum's log compare with puts through etcd's, under load and with one client?
 //! Both have three members and share one disk.
@@ -9,11 +9,11 @@
 //! share syncs and CPU time is the limit: about 60 µs per command over three processes, against etcd's 150 µs, so about
 //! twice etcd's rate. Keys stay in memory and in snapshots, so the rate falls slowly as they accumulate.
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::KmsRequest;
 use crate::cluster::{Cluster, THREE_NODES};
 use crate::etcd::{self, EtcdCluster};
 use crate::load::{CLIENTS, LoadClient};
-use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
 use crate::row::{Row, Target, Unit};
 use crate::turns::{self, MeasuredPids, Series};

@@ -1,4 +1,4 @@
-//! Part `history`: the latency of history queries, and the cost of the history index.
+//! Benchmark `history`: the latency of history queries, and the cost of the history index.
 //!
 //! **Question.** Does a query of one key's history get slower as the history grows, and what does the index cost?
 //!
@@ -12,10 +12,10 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::{self, Connection, KmsRequest};
 use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::{self, CLIENTS, LoadClient};
-use crate::parts::encrypt::remove_dir;
 use crate::process::resident_bytes;
 use crate::report::Report;
 use crate::row::{Row, Unit};

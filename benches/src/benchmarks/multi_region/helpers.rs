@@ -15,7 +15,7 @@ use crate::process::POLL_INTERVAL;
 /// How many keys share an account, which may hold at most 100,000.
 const KEYS_PER_ACCOUNT: usize = 50_000;
 
-/// How long the channels between Regions may take to drain before the part fails.
+/// How long the channels between Regions may take to drain before the benchmark fails.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Multi-Region keys with a primary in the first Region and a replica in each other Region.

@@ -1,4 +1,4 @@
-//! Part `keys`: the cost of holding many keys, a million unless `--keys` is given.
+//! Benchmark `keys`: the cost of holding many keys, a million unless `--keys` is given.
 //!
 //! **Question.** What does a key cost in memory and on disk, how long does a restart take, and does building a snapshot
 //! slow reads down? Does listing an account's keys by tag take a time in proportion to their number?
@@ -20,11 +20,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::benchmarks::encrypt::remove_dir;
+use crate::benchmarks::tagged_keys;
 use crate::client::{self, Connection, KmsRequest};
 use crate::cluster::{Cluster, Node, THREE_NODES, time_to_first_success};
 use crate::load::{self, LatencyHistogram};
-use crate::parts::encrypt::remove_dir;
-use crate::parts::tagged_keys;
 use crate::process::{resident_bytes, wait_until_idle};
 use crate::report::Report;
 use crate::row::{Row, Unit};

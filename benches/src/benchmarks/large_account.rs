@@ -1,4 +1,4 @@
-//! Part `account`: the time and memory of `keyrum failover check` on a large export and a large Terraform state.
+//! Benchmark `account`: the time and memory of `keyrum failover check` on a large export and a large Terraform state.
 //!
 //! **Question.** Does an account with 2,000 keys and 5,000 roles load and get checked within a minute and 2 GiB? Does the
 //! size of a state's other resources matter?
@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::parts::encrypt::remove_dir;
+use crate::benchmarks::encrypt::remove_dir;
 use crate::process::{Usage, run_measured};
 use crate::report::Report;
 use crate::row::{Row, Unit};

@@ -1,4 +1,4 @@
-//! Part `changes`: how fast a change of a multi-Region key propagates.
+//! Benchmark `changes`: how fast a change of a multi-Region key propagates.
 //!
 //! **Question.** On three idle Regions, how long after ReplicateKey is the replica Enabled? How long does a whole
 //! UpdatePrimaryRegion take, and how long until an on-demand rotation is current in every Region?
@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep};
 
 use super::REGIONS;
 use super::helpers::encode_request;
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::{self, Connection};
 use crate::cluster::Cluster;
 use crate::load::{self, LatencyHistogram};
-use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
 use crate::row::{Row, Unit};
 use crate::turns::quantile_ms;
@@ -40,7 +40,7 @@ const ROTATIONS_PER_KEY: usize = 20;
 /// How often a key is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How long a change may take before the part fails.
+/// How long a change may take before the benchmark fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const SETUP: &str = "3 Regions of 3 nodes, fsynced";

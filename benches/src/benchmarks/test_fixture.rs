@@ -1,4 +1,4 @@
-//! Part `fixture`: the cost of using Keyrum as a test fixture.
+//! Benchmark `fixture`: the cost of using Keyrum as a test fixture.
 //!
 //! **Question.** How long does it take a test to get a clean cluster, and how much time does `lab explore` add to each
 //! run of a command? How much faster is an exploration with four jobs? How much CPU time does forking save in
@@ -21,10 +21,10 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::binary::repository;
 use crate::client::{self, Connection};
 use crate::cluster::{Cluster, FIXTURE};
-use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
 use crate::row::{Row, Target, Unit};
 use crate::turns::median;

@@ -1,4 +1,4 @@
-//! Part `work`: the instructions, allocations and system calls per request.
+//! Benchmark `work`: the instructions, allocations and system calls per request.
 //!
 //! **Question.** How much work does each kind of request cause, compared with the bare server? Rates vary by 25 %
 //! between runs, which hides a gain of 3 %. Counts show it.
@@ -14,12 +14,12 @@ use std::path::PathBuf;
 use tokio::task::JoinSet;
 
 use crate::bare_server::BareServer;
+use crate::benchmarks::security_overhead::SecuredCluster;
+use crate::benchmarks::{create_key, encrypt};
 use crate::callgrind::{self, Callgrind, Counts};
 use crate::client;
 use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::{CLIENTS, LoadClient};
-use crate::parts::security_overhead::SecuredCluster;
-use crate::parts::{create_key, encrypt};
 use crate::report::Report;
 use crate::row::{Row, Unit};
 use crate::turns::{maximum, median};

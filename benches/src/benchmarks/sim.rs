@@ -1,4 +1,4 @@
-//! Part `sim`: the speed of the simulator.
+//! Benchmark `sim`: the speed of the simulator.
 //!
 //! **Question.** How many calls does `keyrum lab sim` simulate and check per CPU second? Simulated time would say less,
 //! because it depends on the workload.

@@ -1,4 +1,4 @@
-//! The first rows of part `fixture`: the writes that wait for work in the background.
+//! The first rows of benchmark `fixture`: the writes that wait for work in the background.
 //!
 //! **Question.** Does any of them wait for a timer, instead of for that work?
 //!

@@ -1,4 +1,4 @@
-//! The last rows of the part `failover`: writes while the leader's links are slow.
+//! The last rows of the benchmark `failover`: writes while the leader's links are slow.
 //!
 //! **Question.** Do all writes succeed if each message to or from the leader takes 300 ms, and how long do they take?
 //!
@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::{self, KmsRequest};
 use crate::cluster::{Cluster, THREE_NODES};
 use crate::etcd::{self, EtcdCluster};
-use crate::parts::encrypt::remove_dir;
 use crate::report::Report;
 use crate::row::{Row, Unit};
 use crate::turns::{format_list, median};

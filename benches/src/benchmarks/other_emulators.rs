@@ -1,4 +1,4 @@
-//! Part `peers`: the throughput of `keyrum dev`, compared with other KMS emulators.
+//! Benchmark `peers`: the throughput of `keyrum dev`, compared with other KMS emulators.
 //!
 //! **Question.** How does `keyrum dev` compare with emulators that keep their keys in memory? By default it replicates
 //! and syncs each write, and as a test's cluster it does neither.
@@ -19,10 +19,10 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use crate::arguments::EmulatorCommand;
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::{self, KmsRequest};
 use crate::cluster::{Cluster, FIXTURE};
 use crate::load::LoadClient;
-use crate::parts::encrypt::remove_dir;
 use crate::process::{ChildGuard, POLL_INTERVAL};
 use crate::report::Report;
 use crate::row::Target;

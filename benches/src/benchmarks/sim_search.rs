@@ -1,4 +1,4 @@
-//! The second half of part `sim`: how soon the simulator's default search finds a failure.
+//! The second half of benchmark `sim`: how soon the simulator's default search finds a failure.
 //!
 //! **Question.** How many CPU seconds does `keyrum lab sim --without NAME` take to find a failure, for each safety
 //! mechanism? The target is 300 s for all of them together.

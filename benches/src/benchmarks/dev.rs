@@ -1,4 +1,4 @@
-//! Part `dev`: the start time and idle cost of `keyrum dev`.
+//! Benchmark `dev`: the start time and idle cost of `keyrum dev`.
 //!
 //! **Question.** How soon does `keyrum dev` accept writes, and what does it cost to leave it running, with its two
 //! default Regions and with every Region of AWS?
@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::client::KmsRequest;
 use crate::cluster::{Cluster, time_to_first_success};
-use crate::parts::encrypt::remove_dir;
 use crate::process::{cpu_during, resident_bytes, threads, written_bytes};
 use crate::report::Report;
 use crate::row::{Row, Target, Unit};

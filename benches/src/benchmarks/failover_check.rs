@@ -1,4 +1,4 @@
-//! Part `check`: the time of `keyrum failover check` on a large deployment.
+//! Benchmark `check`: the time of `keyrum failover check` on a large deployment.
 //!
 //! **Question.** Is the check quick enough for every CI run, and does its time grow linearly with the keys?
 //!
@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::benchmarks::encrypt::remove_dir;
 use crate::cluster::Cluster;
-use crate::parts::encrypt::remove_dir;
 use crate::process::wait_until_idle;
 use crate::report::Report;
 use crate::row::{Row, Unit};
