@@ -1,9 +1,9 @@
 //! Protects data that exists only in memory from being lost when nodes stop.
 //!
 //! *Key files* store a Region's domain key, which encrypts all of its secrets, and its Region key, with which other
-//! Regions wrap key material for it. `cluster.json` is the cluster's *manifest* of its Regions and nodes. If one of these
-//! files is deleted or corrupted while the cluster runs, the only good copy is in memory. The supervisor has such files
-//! rewritten, and rejects a stop or restart while that fails, or while a silent node may hold the only copy.
+//! Regions wrap key material for it. `cluster.json` is the cluster's *manifest* of its Regions and nodes. If one of
+//! these files is deleted or corrupted while the cluster runs, the only good copy is in memory. The supervisor has such
+//! files rewritten, and rejects a stop or restart while that fails, or while a silent node may hold the only copy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -74,7 +74,8 @@ pub(super) fn read(
     })
 }
 
-/// A node that a data directory lists, with its entries in the manifest and the topology from which its settings derive.
+/// A node that a data directory lists, with its entries in the manifest and the topology from which its settings
+/// derive.
 struct ListedNode<'a> {
     data_dir: &'a DataDir,
     topology: &'a Topology,

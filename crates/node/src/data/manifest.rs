@@ -22,8 +22,8 @@ const FORMAT: u32 = 1;
 
 /// The contents of `cluster.json`.
 ///
-/// The topology describes the cluster that the user requested. The manifest describes the cluster that exists, including
-/// the ports that were chosen and the nodes and Regions that were added or removed.
+/// The topology describes the cluster that the user requested. The manifest describes the cluster that exists,
+/// including the ports that were chosen and the nodes and Regions that were added or removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterManifest {
@@ -395,8 +395,9 @@ fn read_file(file: PathBuf) -> Result<Option<ClusterManifest>, DataError> {
 }
 
 impl DataDir {
-    /// Rewrites `cluster.json` if it is missing or differs from the manifest in memory, and returns whether it did. Only
-    /// the process that holds the directory's lock changes the manifest, so the manifest in memory is authoritative.
+    /// Rewrites `cluster.json` if it is missing or differs from the manifest in memory, and returns whether it did.
+    /// Only the process that holds the directory's lock changes the manifest, so the manifest in memory is
+    /// authoritative.
     pub fn ensure_manifest_saved(&self) -> Result<bool, DataError> {
         match read_file(self.root.join(MANIFEST_FILE)) {
             Ok(Some(stored)) if stored == self.manifest => {

@@ -28,8 +28,8 @@ use super::{
 use crate::files;
 use crate::topology::Topology;
 
-/// Adds the topology's new Regions to the manifest, and returns their names. Fails if the topology describes a different
-/// cluster.
+/// Adds the topology's new Regions to the manifest, and returns their names. Fails if the topology describes a
+/// different cluster.
 pub(super) fn add_new_regions(
     root: &Path,
     manifest: &mut ClusterManifest,

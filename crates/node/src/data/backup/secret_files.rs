@@ -47,8 +47,8 @@ impl WrappedFiles {
     }
 }
 
-/// Returns the names of the files in the data directory itself that every backup includes: the topology, the records of
-/// the stacks and of an unfinished domain key rotation, and the markers of `--forward`.
+/// Returns the names of the files in the data directory itself that every backup includes: the topology, the stacks'
+/// files, the progress of an unfinished domain key rotation, and the markers of `--forward`.
 pub(super) fn top_level_files() -> impl Iterator<Item = &'static str> {
     [TOPOLOGY, STACK_FILES, "domain-key.rotating"].into_iter().chain(Marker::ALL.map(Marker::name))
 }
