@@ -99,19 +99,44 @@ impl Source {
 
             let key = setting("aws_access_key_id").map(|id| Self::of_key(id, setting("aws_session_token")));
             // A source profile prefers its keys to its own role.
-            let role = setting("role_arn").filter(|_| depth == 0 || key.is_none());
-            match (role, setting("source_profile")) {
+            if depth > 0 && key.is_some() {
+                return key;
+            }
+            match (setting("role_arn"), setting("source_profile")) {
                 (Some(role), _) if setting("web_identity_token_file").is_some() => {
                     return Some(Self::Named(role.to_owned()));
                 }
                 (Some(_), Some(source)) => name = source,
                 // The SDK reports a role that has no source.
                 (Some(_), None) => return key.or(Some(Self::Harmless)),
-                (None, _) if depth > 0 => return key.or(Some(Self::Harmless)),
+                (None, _) if depth > 0 => return Some(Self::Harmless),
                 (None, _) => return key,
             }
         }
         Some(Self::Foreign)
+    }
+}
+
+/// What a source of credentials is to one cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    /// The environment has no such source.
+    Absent,
+    /// Clients may use it: it is harmless, or the cluster has it.
+    Usable,
+    /// Clients must not use it.
+    Foreign,
+}
+
+impl Standing {
+    /// Returns the standing of a source in a cluster that has the `existing` names.
+    fn of(source: Option<&Source>, existing: &BTreeSet<String>) -> Self {
+        match source {
+            None => Self::Absent,
+            Some(Source::Harmless) => Self::Usable,
+            Some(Source::Named(name)) if existing.contains(name) => Self::Usable,
+            Some(Source::Named(_) | Source::Foreign) => Self::Foreign,
+        }
     }
 }
 
@@ -164,38 +189,46 @@ impl Selection {
 
     /// Returns the changes for a cluster that has the `existing` names.
     fn decide(&self, existing: &BTreeSet<String>) -> OwnIdentity {
-        let is_foreign = |source: &Source| match source {
-            Source::Harmless => false,
-            Source::Named(name) => !existing.contains(name),
-            Source::Foreign => true,
-        };
-        let [keys, web_identity, profile] =
-            [&self.keys, &self.web_identity, &self.profile].map(|source| source.as_ref().map(is_foreign));
-        let mut identity = OwnIdentity::default();
+        use Standing::{Absent, Foreign, Usable};
 
+        let keys = Standing::of(self.keys.as_ref(), existing);
+        let web_identity = Standing::of(self.web_identity.as_ref(), existing);
+        let profile = Standing::of(self.profile.as_ref(), existing);
+        let is_profile_selected = self.profile_variable.is_some();
+
+        // Clients go on using the web identity or the profile. A default profile does not stand in for a web identity.
+        let keeps_selection = match (keys, web_identity, profile) {
+            (Absent, Usable, _) | (Absent, Absent, Usable) => true,
+            (Absent, Foreign, Usable) => is_profile_selected,
+            _ => false,
+        };
+
+        let mut identity = OwnIdentity::default();
         let made_up = |name| (name, Some(MADE_UP.to_owned()));
-        let has_selected_profile = profile == Some(false) && self.profile_variable.is_some();
-        let keeps_selection = keys.is_none() && (has_selected_profile || web_identity.or(profile) == Some(false));
 
         // The SDK for JavaScript ignores the access key variables while a profile is selected. If that profile has no
         // credentials, it goes on to those of the container or the instance.
-        if self.profile_variable.is_some() && profile.unwrap_or(!keeps_selection) {
+        let misleads = profile == Foreign || (profile == Absent && !keeps_selection);
+        if is_profile_selected && misleads {
             identity.variables.extend(PROFILE_VARIABLES.map(|name| (name, None)));
         } else if let Some(name) = &self.disputed_profile {
             identity.variables.push((PROFILE, keeps_selection.then(|| name.clone())));
         }
-        if let Some(is_foreign) = keys {
+
+        if keys == Foreign {
             // The ID stays, so that `--enforce-iam` still rejects a misspelled one.
-            identity.variables.extend(is_foreign.then(|| made_up(SECRET)));
+            identity.variables.push(made_up(SECRET));
+        }
+        if keys != Absent {
             return identity;
         }
 
         if !keeps_selection {
             identity.variables.extend([made_up(KEY_ID), made_up(SECRET), (TOKEN, None)]);
             identity.overridden = match (web_identity, profile) {
-                (Some(_), _) => Some("AWS_WEB_IDENTITY_TOKEN_FILE"),
-                (None, Some(_)) => self.profile_variable,
-                (None, None) => None,
+                (Absent, Absent) => None,
+                (Absent, _) => self.profile_variable,
+                _ => Some("AWS_WEB_IDENTITY_TOKEN_FILE"),
             };
             return identity;
         }
@@ -204,10 +237,10 @@ impl Selection {
             identity.variables.extend([KEY_ID, SECRET, TOKEN].map(|name| (name, None)));
         }
         // SDKs disagree on whether a web identity or a profile takes precedence, so hide the foreign one.
-        if web_identity == Some(true) {
+        if web_identity == Foreign {
             identity.variables.extend(["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"].map(|name| (name, None)));
         }
-        if profile == Some(true) {
+        if profile == Foreign {
             identity.variables.extend(FILE_VARIABLES.map(|name| (name, Some("/dev/null".to_owned()))));
         }
         identity
