@@ -16,6 +16,7 @@ mod labels;
 mod lexer;
 mod parser;
 mod raft_state;
+pub mod restores;
 pub(crate) mod step;
 pub(crate) mod streaks;
 #[cfg(test)]

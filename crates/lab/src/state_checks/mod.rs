@@ -11,6 +11,7 @@ pub mod due_work;
 pub mod elections;
 pub mod identity_order;
 pub mod readiness;
+pub mod recovery;
 
 pub mod exercised;
 pub mod families;

@@ -163,7 +163,7 @@ impl Run {
     pub(crate) fn check_families(&mut self) -> Result<(), Finding> {
         // A finding is returned only at the end, because a run with a mechanism switched off may continue after it.
         // A restored Region has gone back in time, so its cuts are checked only once the cluster has healed.
-        let checked = if self.restores.has_begun() { Ok(()) } else { self.check_current_cut() };
+        let checked = if self.restores.log.has_begun() { Ok(()) } else { self.check_current_cut() };
         self.metrics.cuts += 1;
         self.record_family_members();
 

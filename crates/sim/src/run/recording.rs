@@ -221,7 +221,7 @@ impl Run {
         experiment.animation = animation;
         experiment.space_time = self.node_observer.take().map(|observer| observer.finish(arrows));
 
-        self.restores.record(&mut experiment);
+        self.restores.log.record(&mut experiment);
 
         // Describe the cluster.
         experiment.seeded_keys = self.cluster_map.seeded_keys.borrow().clone();

@@ -1,39 +1,30 @@
 //! Executes a script's lines `backup`, `restore` and `reconcile`, and records what they lose.
 //!
-//! A restored Region is one whose directory was replaced with an older copy: nothing tells it that it has lost writes.
 //! The backup and the reconciliation run the code of `keyrum cluster backup` and `keyrum cluster reconcile`.
 //!
 //! After a restore, the invariants of each Raft group are checked afresh. Those between Regions, and those of `health.rs`,
 //! no longer hold. In their place, a reconciliation must keep all key material that had survived, and the Regions must
 //! agree on their keys and identities at the end.
 
-mod changes;
-
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use keyrum_control::Failure;
 use keyrum_crypto::DomainKeyring;
-use keyrum_lab::experiment::Experiment;
 use keyrum_lab::formatting::millis;
 use keyrum_lab::scenario::effect::Effect;
 use keyrum_lab::script::ControlReply;
+use keyrum_lab::script::restores::{CHECK, RestoreLog};
+use keyrum_lab::state_checks::recovery::{check_identities_agree, check_materials_kept};
 use keyrum_lab::state_checks::{Finding, families};
 use keyrum_state::State;
 use keyrum_store::CrashMode;
-use keyrum_types::Region;
 use tokio::sync::oneshot;
 
 use super::disaster::backup::Backup;
-use super::disaster::checks::{check_identities_agree, check_materials_kept};
 use super::multi_region::RegionMonitor;
 use super::{Run, membership};
-use changes::UndoneChanges;
-
-/// The name of the check that a restored Region can be reconciled.
-const CHECK: &str = "reconcile";
 
 /// How long the Regions may take to have leaders after the last fault, before the final reconciliation.
 const LEADERS_MS_MAX: u64 = 30_000;
@@ -55,24 +46,8 @@ struct Reconciliation {
 #[derive(Default)]
 pub(super) struct Restores {
     backups: Rc<RefCell<Vec<SavedBackup>>>,
-    first_at_us: Option<u64>,
-    undone: BTreeMap<Region, UndoneChanges>,
-    /// The indexes of the Regions that were restored without the others, and have not been reconciled since.
-    unreconciled: BTreeSet<usize>,
+    pub(super) log: RestoreLog,
     reconciliation: Option<Reconciliation>,
-}
-
-impl Restores {
-    /// Returns whether any Region has been restored.
-    pub(super) fn has_begun(&self) -> bool {
-        self.first_at_us.is_some()
-    }
-
-    /// Adds the time of the first restore and the undone changes to the record of the run.
-    pub(super) fn record(&self, experiment: &mut Experiment) {
-        experiment.restored_at_us = self.first_at_us;
-        experiment.losses = self.undone.iter().map(|(region, undone)| (region.to_string(), undone.losses())).collect();
-    }
 }
 
 impl Run {
@@ -106,7 +81,7 @@ impl Run {
             return Err("a node is still being added or removed; add a `wait` before this line".to_owned());
         }
         let now_us = self.recording.recorder.now_us();
-        self.restores.first_at_us.get_or_insert(now_us);
+        self.restores.log.begin(now_us);
         self.health = None;
 
         let backups = self.restores.backups.clone();
@@ -116,17 +91,14 @@ impl Run {
             let name = self.inventory.region(region);
             let latest = self.monitors[region].state().ok_or_else(|| format!("{name} has not started yet"))?;
             let restored = backup.images[&name].decode(&name)?;
-            undone_count += self.restores.undone.entry(name).or_default().add_restore(latest, &restored);
+            undone_count += self.restores.log.add_restore(region, latest, &restored);
 
             self.clear_faults_on_nodes(region);
             self.replace_machines(region, backup)?;
         }
 
-        // The Regions of one backup agree with each other.
         if regions.len() == self.monitors.len() {
-            self.restores.unreconciled.clear();
-        } else {
-            self.restores.unreconciled.extend(regions);
+            self.restores.log.mark_consistent();
         }
         Ok(undone_count)
     }
@@ -190,26 +162,16 @@ impl Run {
         }
 
         let states = self.shared_states();
-        if let Err(finding) = check_materials_kept(&running.states_before, &states, self.cluster_map.account) {
-            self.add_violation(Finding::new(CHECK, finding.message));
+        if let Err(problem) = check_materials_kept(&running.states_before, &states, self.cluster_map.account) {
+            self.add_violation(Finding::new(CHECK, problem));
         }
-
-        // One run of the command repairs every Region that has lost writes.
-        for region in std::mem::take(&mut self.restores.unreconciled) {
-            if let Some(state) = self.monitors[region].state()
-                && let Some(undone) = self.restores.undone.get_mut(state.region())
-            {
-                undone.mark_recovered(state);
-            }
-        }
-        let losses = self.restores.undone.values().flat_map(UndoneChanges::losses);
-        let _ = running.reply.send(Ok(losses.filter(|loss| !loss.is_recovered).count().into()));
+        let _ = running.reply.send(Ok(self.restores.log.add_reconciliation(&states).into()));
     }
 
     /// Reconciles the Regions that the script has restored but not reconciled, so that the cluster can heal.
     pub(super) fn reconcile_restored_regions(&mut self) -> Result<(), Finding> {
         self.finish_reconciliation()?;
-        let Some(&region) = self.restores.unreconciled.first() else {
+        let Some(region) = self.restores.log.first_unreconciled() else {
             return Ok(());
         };
         let deadline = self.time.ms() + LEADERS_MS_MAX + self.settling_allowance_ms;
@@ -237,11 +199,11 @@ impl Run {
 
     /// Checks a cluster that has been restored for the invariants between Regions, and for equal identities.
     pub(super) fn check_restored_regions_agree(&self) -> Result<(), Finding> {
-        if !self.restores.has_begun() {
+        if !self.restores.log.has_begun() {
             return Ok(());
         }
         families::check_cut(&self.family_members())?;
-        check_identities_agree(&self.shared_states()).map_err(|finding| Finding::new(CHECK, finding.message))
+        check_identities_agree(&self.shared_states()).map_err(|problem| Finding::new(CHECK, problem))
     }
 
     fn shared_states(&self) -> Vec<Arc<State>> {

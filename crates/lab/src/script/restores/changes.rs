@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_lab::experiment::{DEFAULT_ACCOUNT, Loss};
 use keyrum_state::{Key, KeyRef, State};
 use keyrum_types::{KeyState, MaterialId, MultiRegionRole};
+
+use crate::experiment::{DEFAULT_ACCOUNT, Loss};
 
 const KEYS: &str = "keys";
 const KEY_MATERIAL: &str = "key material";
