@@ -131,7 +131,7 @@ impl DevCluster {
 
     /// Returns the named Region if it can start on first use.
     pub(crate) fn first_use_region(&self, name: &str) -> Option<Region> {
-        Region::from_aws_name(name).filter(|_| !self.has_fixed_regions)
+        if self.has_fixed_regions { None } else { Region::from_aws_name(name) }
     }
 
     /// Writes a copy of the ready file that names `endpoint` instead of the cluster's endpoint, and returns its path.

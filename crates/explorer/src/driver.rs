@@ -428,7 +428,7 @@ impl<'o> Explorer<'o> {
             check_output,
             test_setup: BTreeSet::new(),
             cases: vec![format!("{} {fault}", call.id)],
-            location: own_line(&run.output).filter(|_| !run.succeeded()),
+            location: if run.succeeded() { None } else { own_line(&run.output) },
             calls: calls_around_fault(&run.observations),
             // The output of a successful program shows no failure, so none of it is included.
             output: last_lines(&run.output, if run.succeeded() { 0 } else { LINES_SHOWN }),

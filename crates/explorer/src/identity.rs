@@ -178,7 +178,7 @@ impl RunTracker {
         for (member, value) in input.as_object().into_iter().flatten() {
             // An entry with an empty value records that the member is present.
             parameters.insert((member.clone(), String::new()));
-            let key_name = value.as_str().filter(|_| KEY_MEMBERS.contains(&member.as_str())).map(resource);
+            let key_name = if KEY_MEMBERS.contains(&member.as_str()) { value.as_str().map(resource) } else { None };
             match key_name {
                 Some(alias) if alias.starts_with("alias/") => {
                     parameters.insert((member.clone(), alias.to_owned()));
@@ -234,7 +234,9 @@ impl RunTracker {
             self.created.insert(key.clone(), parameters);
             self.key_order.push(key.clone());
         }
-        if let Some(position) = position.filter(|_| summary.operation.is_write()) {
+        if let Some(position) = position
+            && summary.operation.is_write()
+        {
             self.writes.push((position, summary));
         }
     }

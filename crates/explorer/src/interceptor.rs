@@ -125,7 +125,9 @@ struct ApiCall<'i> {
 
 impl Drop for ApiCall<'_> {
     fn drop(&mut self) {
-        if let Some(position) = self.position.filter(|_| !self.has_response) {
+        if !self.has_response
+            && let Some(position) = self.position
+        {
             let now = self.interceptor.started_at.elapsed();
             let mut observations = lock(&self.interceptor.observations);
             observations.end_call(position, Some(RequestError::unanswered("abandoned by the client")), now);
@@ -232,9 +234,9 @@ impl Interceptor {
         let invocation = invocation_id(&request.parts.headers);
         // Identify the connection, which tells clients apart: the request IDs of one connection share their first 8
         // bytes. Do so only for SDKs, and not for the AWS CLI, which starts a process for each call.
-        let connection = request.id.bytes().first_chunk().copied().map(u64::from_be_bytes);
-        let keeps_connection = invocation.is_some() && !observed.agent.contains("aws-cli/");
-        observed.exchange.connection = connection.filter(|_| keeps_connection);
+        if invocation.is_some() && !observed.agent.contains("aws-cli/") {
+            observed.exchange.connection = request.id.bytes().first_chunk().copied().map(u64::from_be_bytes);
+        }
         observed.exchange.invocation = invocation.map(str::to_owned);
         observed.exchange.body_hash = digest(&SHA256, &request.body).as_ref().to_vec();
         observed.exchange.at = self.started_at.elapsed();
@@ -252,7 +254,9 @@ impl Interceptor {
         // Only `execute_with_short_page` hands out `page::MARKER`, so the cluster does not know it. Answer a request
         // for that page from the saved response.
         let complete_page = lock(&self.effects.complete_page).clone();
-        if let Some(complete) = complete_page.filter(|_| call.input["Marker"] == page::MARKER) {
+        if let Some(complete) = complete_page
+            && call.input["Marker"] == page::MARKER
+        {
             lock(&self.observations).has_unread_page = false;
             return call.request.response(complete.to_string().into_bytes());
         }

@@ -451,7 +451,7 @@ impl FaultState {
 
     /// Returns the position of the call at which the fault began, or `None` if the fault is pending or over.
     fn active_since(&self) -> Option<usize> {
-        self.first_hit.filter(|_| !self.is_over)
+        if self.is_over { None } else { self.first_hit }
     }
 
     /// Decides how this fault treats the last of `calls`. Moves `timeout_start` if the fault makes the program wait.

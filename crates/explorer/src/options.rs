@@ -99,7 +99,7 @@ impl ExploreOptions {
     /// a service is timed with new processes, so its client is never forked.
     pub(crate) fn fork_launcher(&self) -> Option<Vec<OsString>> {
         let may_fork = cfg!(target_os = "linux") && !self.no_fork && !self.has_service();
-        rerun::launcher(&self.program).filter(|_| may_fork)
+        if may_fork { rerun::launcher(&self.program) } else { None }
     }
 
     /// Returns whether the flags select a fault. An explicit `--fault` list overrides every reason to leave one out.

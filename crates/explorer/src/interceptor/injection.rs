@@ -146,14 +146,17 @@ impl Interceptor {
 
         // Find the key's account: the one in its ARN, or else the caller's account.
         let account = account_of(key).or(self.accounts.get(&summary.access_key).map(String::as_str));
-        let alias = summary.alias.as_deref().filter(|_| fault == Fault::AliasMoved);
+        let target = match (fault, &summary.alias) {
+            (Fault::AliasMoved, Some(alias)) => alias.as_str(),
+            _ => key,
+        };
         // Make the change as that account's root user, whose access key is the account ID.
         let operator = Operator {
             world: self.world.clone(),
             cluster: self.cluster.clone(),
             access_key: account.unwrap_or(&summary.access_key).to_owned(),
             region: summary.region.clone(),
-            key: alias.unwrap_or(key).to_owned(),
+            key: target.to_owned(),
         };
         let has_cluster_fault = self.effects.cluster_fault.lock().await.is_some();
         let is_degraded = has_cluster_fault || !lock(&self.effects.disabled_keys).is_empty();

@@ -354,8 +354,12 @@ fn each_run_gets_its_verdict() {
         let Judgment { verdict, causes, doubt, is_tolerated, is_test_setup } = row.judge();
         let mut details: Vec<String> = causes.iter().map(Cause::title).collect();
         details.extend(doubt.map(|doubt| format!("{:?}", doubt.reason).split('(').next().unwrap().to_owned()));
-        details.extend(is_tolerated.then(|| "tolerated".to_owned()));
-        details.extend(is_test_setup.then(|| "test set-up".to_owned()));
+        if is_tolerated {
+            details.push("tolerated".to_owned());
+        }
+        if is_test_setup {
+            details.push("test set-up".to_owned());
+        }
         let separator = if details.is_empty() { "" } else { ": " };
         let actual = format!("{verdict:?}{separator}{}", details.join("; "));
 
