@@ -364,10 +364,13 @@ fn caller_tests(rule: &Rule) -> Vec<CallerTest> {
     for condition in rule.conditions.iter().filter(|condition| is_caller_attribute(&condition.key)) {
         // Whether a caller has the attribute at all matters to `Null` and `IfExists`.
         tests.push(test(&condition.key, "*", false));
+        if condition.operator_has("null") {
+            continue;
+        }
 
         let is_text = (condition.operator_has("string") || condition.operator_has("arn"))
             && !condition.operator_has("ignorecase");
-        for value in condition.values.iter().filter(|_| !condition.operator_has("null")) {
+        for value in &condition.values {
             let is_short_arn = value.starts_with("arn:") && ArnParts::parse(value).is_none();
             let is_plain = is_text && !is_short_arn && !value.contains("${");
             tests.push(if is_plain { test(&condition.key, value, false) } else { test(&condition.key, "*", true) });

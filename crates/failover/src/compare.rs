@@ -260,12 +260,14 @@ impl Comparison<'_> {
 
     /// Returns a catch-all for each unevaluated policy. Such a policy matters only if the key `delegates`, and if the
     /// authorizer does not allow every request anyway.
-    fn unevaluated_uses(&self, operations: Operations) -> impl Iterator<Item = Use> {
+    fn unevaluated_uses(&self, operations: Operations) -> Vec<Use> {
         let lost = &self.lost;
         let operation = operations.first();
-        lost.unevaluated(operations)
-            .filter(move |_| lost.delegates(operation) && !allows_every_request(lost, operation))
-            .map(move |policy| self.catch_all(operations, Doubt::ManagedPolicy(policy.clone())))
+        let mut policies = lost.unevaluated(operations).peekable();
+        if policies.peek().is_none() || !lost.delegates(operation) || allows_every_request(lost, operation) {
+            return Vec::new();
+        }
+        policies.map(|policy| self.catch_all(operations, Doubt::ManagedPolicy(policy.clone()))).collect()
     }
 
     /// Returns the recorded calls of an operation as probes, without any alias that the key no longer has. Recorded

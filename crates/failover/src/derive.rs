@@ -455,8 +455,10 @@ impl<'a> Derivation<'a> {
         };
         probes.requests.retain(Probe::is_possible);
         // The authorizer derives this value too, but only when it knows the operation. `Side::inspect` does not.
-        for probe in probes.requests.iter_mut().filter(|_| self.tests_grant_for_service) {
-            probe.conditions.insert(GRANT_IS_FOR_SERVICE.to_owned(), probe.via_service.is_some().to_string());
+        if self.tests_grant_for_service {
+            for probe in &mut probes.requests {
+                probe.conditions.insert(GRANT_IS_FOR_SERVICE.to_owned(), probe.via_service.is_some().to_string());
+            }
         }
         probes
     }

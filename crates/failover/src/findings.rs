@@ -184,7 +184,7 @@ struct Affected {
 impl Affected {
     /// Returns the labels of at most `limit` principals, and the number of the others.
     fn principal_labels(&self, interner: &Interner, limit: usize) -> (Vec<String>, usize) {
-        let account = self.accounts.first().copied().filter(|_| self.accounts.len() == 1);
+        let account = if self.accounts.len() == 1 { self.accounts.first().copied() } else { None };
         let ids = self.principals.ids().take(limit);
         let mut labels = Vec::from_iter(ids.map(|id| label(&interner.principal_name(id), account)));
         // Put root users last, because a sentence shortens a long list from the end.

@@ -108,8 +108,9 @@ impl Footnotes {
                     _ => listed.push(name.clone()),
                 }
             }
-            lines
-                .extend((!listed.is_empty()).then(|| format!("Accepted with {}: {}.", flag.name(), full_list(listed))));
+            if !listed.is_empty() {
+                lines.push(format!("Accepted with {}: {}.", flag.name(), full_list(listed)));
+            }
         }
         lines.extend(self.about_acceptances.iter().cloned());
 

@@ -59,7 +59,7 @@ impl<'n> Origins<'n> {
         if let Some(place) = &finding.place {
             let name = (place.arn.as_str(), place.policy.as_deref());
             let is_about_policy = place.statement.is_some() || finding.cause == Cause::KeyPolicy;
-            let policy = self.addresses.get(&name).copied().filter(|_| is_about_policy);
+            let policy = if is_about_policy { self.addresses.get(&name).copied() } else { None };
             finding.resource = policy.or(self.stacks.logical_id(&place.arn)).map(str::to_owned);
             finding.source = self.sources.get(&name).map(|source| (*source).clone());
         }
@@ -81,11 +81,12 @@ impl<'n> Origins<'n> {
     fn replace_id(&self, finding: &mut Finding, id: &str, members: &[&StackResource]) -> Option<String> {
         // Prefer the member in the stack that the fix changes: that of a principal's policy, or else the survivor's.
         let place = finding.place.as_ref().map_or("", |place| place.arn.as_str());
-        let policy_stack = self.stacks.get(place).filter(|_| place.contains(":iam:")).map(|resource| &resource.stack);
-        let surviving_part = finding.region.as_ref().map(|region| format!(":{region}:"));
+        let is_in_iam = place.contains(":iam:");
+        let policy_stack = if is_in_iam { self.stacks.get(place).map(|resource| &resource.stack) } else { None };
+        let surviving_region = finding.region.as_ref().map(|region| format!(":{region}:"));
         let member = members.iter().copied().max_by_key(|member| {
-            let is_survivor = surviving_part.as_ref().is_some_and(|part| member.arn.contains(part.as_str()));
-            (policy_stack == Some(&member.stack), is_survivor != place.contains(":iam:"))
+            let is_survivor = surviving_region.as_ref().is_some_and(|region| member.arn.contains(region.as_str()));
+            (policy_stack == Some(&member.stack), is_survivor != is_in_iam)
         });
         let policy_account = PrincipalName::split_account(place).map(|(account, _)| account);
 

@@ -21,10 +21,13 @@ pub(crate) fn gaps(states: &[State]) -> Vec<Gap> {
     let attached = organization.attachments.values().flatten().filter_map(|number| organization.policies.get(*number));
     let restricting = attached.filter(|policy| policy.parsed().is_some_and(restricts_examined_operations));
     let kinds = Vec::from_iter(restricting.map(|policy| policy.kind));
+    if kinds.is_empty() {
+        return Vec::new();
+    }
 
     // The IDs of the keys that each account's policies can affect. Empty stands for any key.
     let mut affected = BTreeMap::<AccountId, BTreeSet<String>>::new();
-    for key in states.iter().flat_map(State::all_keys).filter(|_| !kinds.is_empty()) {
+    for key in states.iter().flat_map(State::all_keys) {
         affected.entry(key.account).or_default().insert(key.id.to_string());
     }
     if kinds.contains(&ControlKind::Service) {

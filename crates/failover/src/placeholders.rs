@@ -123,7 +123,9 @@ impl Placeholders {
 
     /// Adds a placeholder for a principal that may not exist.
     fn add_unused(&mut self, state: &mut State, identity: Identity) {
-        if let Some(arn) = arn_of(state, &identity).filter(|_| state.identity(&identity.name()).is_none()) {
+        if let Some(arn) = arn_of(state, &identity)
+            && state.identity(&identity.name()).is_none()
+        {
             self.unused.insert(arn.clone());
             self.remarks.insert(arn, Remark { text: UNUSED_REMARK.to_owned(), is_doubt: true });
             state.suppose_identity(identity);
@@ -154,7 +156,10 @@ impl Placeholders {
         let is_unevaluated =
             state.is_unevaluated_policy(&policy.name) && UnevaluatedPolicy::find(&policy.name).is_some();
         let matters = is_unevaluated || managed.or(document.as_ref()).is_some_and(concerns_keys);
-        let Some(blank) = new_holder(&policy.holder, state.identities().count()).filter(|_| matters) else {
+        if !matters {
+            return;
+        }
+        let Some(blank) = new_holder(&policy.holder, state.identities().count()) else {
             return;
         };
 

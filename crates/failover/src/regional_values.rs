@@ -62,9 +62,11 @@ pub(crate) fn bucket_pair<'r>(
     let lost = BTreeSet::from_iter(admitted_buckets(lost).filter_map(bucket_in));
     let surviving = BTreeSet::from_iter(admitted_buckets(surviving).filter_map(bucket_in));
     let only_one = |own: &BTreeSet<&'r str>, other: &BTreeSet<&'r str>| {
-        let mut names = own.difference(other).copied();
-        let only = names.next().filter(|_| names.next().is_none());
-        only.filter(|name| !name.contains(['*', '?', '$']) && !name.contains(lost_region.as_str()))
+        let names = Vec::from_iter(own.difference(other).copied());
+        match names[..] {
+            [name] if !name.contains(['*', '?', '$']) && !name.contains(lost_region.as_str()) => Some(name),
+            _ => None,
+        }
     };
     only_one(&lost, &surviving).zip(only_one(&surviving, &lost))
 }

@@ -384,7 +384,8 @@ impl Actor {
         match key {
             "aws:principalarn" => Some(self.name.as_str()),
             "aws:userid" => Some(self.unique_id.as_str()),
-            "aws:username" => self.name.rsplit('/').next().filter(|_| self.kind == PrincipalKind::User),
+            "aws:username" if self.kind == PrincipalKind::User => self.name.rsplit('/').next(),
+            "aws:username" => None,
             tag => self.caller.conditions.get(tag)?.first().map(String::as_str),
         }
     }

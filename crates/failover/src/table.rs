@@ -175,9 +175,13 @@ impl Finding {
 
     /// Returns the sentences that follow the problem: an example if one helps, the reason, the fix and the remark.
     pub fn explanation(&self) -> Vec<String> {
+        let mut lines = Vec::new();
         // The causes up to `IdentityMissing` affect every request, so an example would add nothing. A split needs several.
-        let example = self.examples.first().filter(|_| self.cause > Cause::SplitRegions);
-        let mut lines = Vec::from_iter(example.and_then(|example| example_line(&example.probe)));
+        if self.cause > Cause::SplitRegions
+            && let Some(example) = self.examples.first()
+        {
+            lines.extend(example_line(&example.probe));
+        }
         lines.push(format!("{}{}.", self.reason.trim_end_matches('.'), self.location()));
         lines.push(self.fix.clone());
         lines.extend(self.remark.clone());
@@ -191,22 +195,24 @@ impl Finding {
         let resource =
             self.resource.iter().filter(|name| self.place.is_some() && (line.is_none() || name.contains('.')));
 
-        let mut parts = Vec::from_iter(resource.cloned());
-        parts.extend(self.source.iter().map(|source| source.file.clone()));
-        parts.extend(line.map(|line| format!("line {line}")));
-        if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
+        let mut phrases = Vec::from_iter(resource.cloned());
+        phrases.extend(self.source.iter().map(|source| source.file.clone()));
+        phrases.extend(line.map(|line| format!("line {line}")));
+        if phrases.is_empty() { String::new() } else { format!(" ({})", phrases.join(", ")) }
     }
 }
 
 /// Returns the line that shows an example request, or `None` if it has no alias, service, source ARN, encryption
 /// context or condition value to show.
 fn example_line(probe: &Probe) -> Option<String> {
-    let mut parts = Vec::from_iter(probe.alias.iter().map(|alias| format!("by {alias}")));
-    parts.extend(probe.via_service.iter().map(|service| format!("through {service}")));
-    parts.extend(probe.source_arn.iter().map(|arn| format!("for {arn}")));
+    let mut phrases = Vec::from_iter(probe.alias.iter().map(|alias| format!("by {alias}")));
+    phrases.extend(probe.via_service.iter().map(|service| format!("through {service}")));
+    phrases.extend(probe.source_arn.iter().map(|arn| format!("for {arn}")));
     for (prefix, pairs) in [("with the encryption context", &probe.encryption_context), ("with", &probe.conditions)] {
         let pairs = Vec::from_iter(pairs.iter().map(|(name, value)| format!("{name}={value}")));
-        parts.extend((!pairs.is_empty()).then(|| format!("{prefix} {}", pairs.join(","))));
+        if !pairs.is_empty() {
+            phrases.push(format!("{prefix} {}", pairs.join(",")));
+        }
     }
-    (!parts.is_empty()).then(|| format!("Example: a request {}.", parts.join(", ")))
+    (!phrases.is_empty()).then(|| format!("Example: a request {}.", phrases.join(", ")))
 }

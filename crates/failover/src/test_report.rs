@@ -140,7 +140,7 @@ fn differences(model: &RegionalKey<'_>, local: &Site<'_>, call: &FailedCall<'_>)
             alias.map(|alias| wrong_alias(model, &member, alias))
         }
         "DisabledException" | "KMSInvalidStateException" | "InvalidCiphertextException" => {
-            check_state(model.site.state, model.key).ok().and_then(|()| unusable(model, &member))
+            if check_state(model.site.state, model.key).is_ok() { unusable(model, &member) } else { None }
         }
         _ => None,
     };

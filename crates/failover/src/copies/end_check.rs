@@ -144,13 +144,14 @@ impl<'a> EndCheck<'a> {
     fn standby(&self, holder: Holder, data_use: &DataUse) -> Standby<'a> {
         let graph = self.scene.graph;
         let (end, copy) = (&graph.ends[holder.end], &graph.copies[holder.copy]);
-        let replication = copy.replication.as_ref().filter(|_| copy.to == holder.end);
+        let replication = if copy.to == holder.end { copy.replication.as_ref() } else { None };
         Standby {
             holder,
             site: self.scene.site_of(end).expect("an end without a site is an obstacle"),
-            stock: match replication.filter(|_| data_use.kind == UseKind::Read) {
-                Some(_) => Stock::shared(end, graph.target_key(copy), &graph.ends[copy.from]),
-                None => Stock::own(end),
+            stock: if replication.is_some() && data_use.kind == UseKind::Read {
+                Stock::shared(end, graph.target_key(copy), &graph.ends[copy.from])
+            } else {
+                Stock::own(end)
             },
             rule: replication,
             is_original: graph.copies_of(holder.end).any(|(_, copy)| copy.from == holder.end),

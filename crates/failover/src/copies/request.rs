@@ -179,7 +179,9 @@ impl<'a> Request<'a> {
             let denied = variants.find(|probe| *self.stock.key == EndKey::Managed && !self.is_allowed_by_aws(probe));
             return denied.map_or(Verdict::Allowed, Verdict::Denied);
         };
-        if let Some(doubt) = all.doubts.first().filter(|_| self.is_open) {
+        if self.is_open
+            && let Some(doubt) = all.doubts.first()
+        {
             return Verdict::Undecided(doubt.clone());
         }
 

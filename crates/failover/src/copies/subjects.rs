@@ -64,11 +64,17 @@ impl End {
         let tail = if self.row == Row::Secret {
             let (name, suffix) = split_suffix(&named)?;
             let is_own = self.invented == Invented::Suffix && split_suffix(own_name)?.0 == name;
-            (is_own && !suffix.contains(['*', '?'])).then_some(suffix)?
+            if !is_own || suffix.contains(['*', '?']) {
+                return None;
+            }
+            suffix
         } else {
             let (name, rest) = named.split_at(named.find('/')?);
-            (matches_wildcards(name, own_name) && (self.row == Row::Bucket || rest.starts_with("/index/")))
-                .then_some(rest)?
+            let names_data = self.row == Row::Bucket || rest.starts_with("/index/");
+            if !names_data || !matches_wildcards(name, own_name) {
+                return None;
+            }
+            rest
         };
         Some(tail.replace('*', OTHER).replace('?', "0"))
     }
@@ -117,18 +123,25 @@ fn hides_its_end(pattern: &str, row: Row) -> bool {
 
 /// Returns whether a pattern has a `*` in the name of an end of a row, so that it may match a name that AWS generates.
 pub(crate) fn has_open_name(pattern: &str, row: Row) -> bool {
-    let name = Service::of(row).zip(ArnParts::parse(pattern)).and_then(|(service, arn)| {
-        arn.resource.strip_prefix(service.name_prefix).filter(|_| matches_wildcards(arn.service, service.name))
-    });
-    // A generated name has no slash.
-    name.and_then(|name| name.split('/').next()).is_some_and(|name| name.contains('*'))
+    if let Some(service) = Service::of(row)
+        && let Some(arn) = ArnParts::parse(pattern)
+        && matches_wildcards(arn.service, service.name)
+        && let Some(name) = arn.resource.strip_prefix(service.name_prefix)
+    {
+        // A generated name has no slash.
+        return name.split('/').next().is_some_and(|name| name.contains('*'));
+    }
+    false
 }
 
 /// Returns the text with which the name of every end of a row that a pattern matches starts, or `None` if the pattern
 /// is for another service. It is empty if the pattern may match any end.
 pub(crate) fn name_start(pattern: &str, row: Row) -> Option<&str> {
     let service = Service::of(row)?;
-    let Some(arn) = ArnParts::parse(pattern).filter(|_| !hides_its_end(pattern, row)) else {
+    if hides_its_end(pattern, row) {
+        return Some("");
+    }
+    let Some(arn) = ArnParts::parse(pattern) else {
         return Some("");
     };
     if !matches_wildcards(arn.service, service.name) {

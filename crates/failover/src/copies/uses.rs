@@ -160,7 +160,10 @@ impl UseCheck<'_> {
             it.request.actor.name == request.actor.name && it.request.side.is_some() && it.request.may_be_allowed()
         };
         let reads_only_here = successors.iter().all(|it| it.lacking_action.is_some());
-        let Some(other) = successors.iter().find(has_other_key).filter(|_| reads_only_here) else {
+        if !reads_only_here {
+            return;
+        }
+        let Some(other) = successors.iter().find(has_other_key) else {
             return;
         };
 
@@ -397,7 +400,9 @@ impl UseCheck<'_> {
         if group.len() > 1 && problems.iter().any(is_own) {
             remark.append(&Remark { text: "The other principals need the same change.".to_owned(), is_doubt: false });
         }
-        if let Some(action) = successor.lacking_action.filter(|_| problems.is_empty()) {
+        if problems.is_empty()
+            && let Some(action) = successor.lacking_action
+        {
             let reason = format!(
                 "It has {action} in {}, but no loaded policy is known to allow that in {region}.",
                 self.scene.lost.region()

@@ -323,7 +323,8 @@ impl Denial<'_> {
             }
 
             // Adding a value helps only if the condition is positive, and the request met it before the failover.
-            let value = self.value_to_add(condition).filter(|_| held_in_lost_region && !condition.is_negated());
+            let value =
+                if held_in_lost_region && !condition.is_negated() { self.value_to_add(condition) } else { None };
             let fix = match value {
                 Some(_) => self.extend(rule, format!("the values of {}", condition.name)),
                 None => Fix::Text(format!(

@@ -111,7 +111,9 @@ impl<'s> KeyCheck<'s> {
                 self.add_uncopied_end(*index, tally);
             } else if !holders.is_empty() {
                 self.add_partial_copy(*index, &holders, is_copied, tally);
-            } else if let Some(rule) = graph.disabled_rules.get(index).filter(|_| !self.lacks_replica()) {
+            } else if let Some(rule) = graph.disabled_rules.get(index)
+                && !self.lacks_replica()
+            {
                 let problem = format!("{} has no copy in another Region", end.name);
                 let reason = format!("The rule of {rule} is disabled.");
                 let diagnosis = gap(Kind::UncopiedEnd, problem, reason, "Enable that rule", &end.name);

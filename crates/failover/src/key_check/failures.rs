@@ -132,7 +132,11 @@ impl<'s> KeyCheck<'s> {
         tally: &mut KeyTally<'_>,
     ) -> Option<Vec<&'s Region>> {
         let grant_count = self.lost.resource_grant_count;
-        let survivor = self.survivors.iter().min_by_key(|it| it.obstacle.is_some()).filter(|_| grant_count > 0)?;
+        if grant_count == 0 {
+            return None;
+        }
+
+        let survivor = self.survivors.iter().min_by_key(|it| it.obstacle.is_some())?;
         let mut failing = Vec::from_iter(attempts.extract_if(.., |attempt| {
             // A new grant would not override a Deny.
             attempt.uses_resource_grant()
@@ -140,7 +144,9 @@ impl<'s> KeyCheck<'s> {
         }));
         // A service names a key by its ARN.
         failing.retain(|attempt| attempt.alias.is_none());
-        failing.first()?;
+        if failing.is_empty() {
+            return None;
+        }
 
         let regions = self.regions_that_serve_create_grant();
         if !regions.is_empty() {
@@ -150,9 +156,11 @@ impl<'s> KeyCheck<'s> {
 
         failing.retain(|attempt| !self.accept_attempt(attempt, tally));
         let is_certain = failing.iter().any(|attempt| self.explain_undecided(attempt).is_none());
-        let diagnosis = resource_grants::diagnosis(survivor.regional.region(), is_certain);
+        let cause = match &survivor.obstacle {
+            Some(obstacle) if is_certain => obstacle.clone(),
+            _ => resource_grants::diagnosis(survivor.regional.region(), is_certain),
+        };
         for attempt in &failing {
-            let cause = survivor.obstacle.as_ref().filter(|_| is_certain).unwrap_or(&diagnosis);
             self.add_explanation(attempt, Explanation::without_example(&attempt.comparison.lost, cause.clone()), tally);
         }
         Some(regions)
@@ -212,7 +220,9 @@ impl<'s> KeyCheck<'s> {
 
     /// Returns the unknown values with which a survivor may serve an attempt, unless it fails there for a known cause.
     pub(super) fn may_serve(&self, attempt: &Attempt<'_>, survivor: &Survivor<'_>) -> Option<Vec<&'s Gap>> {
-        self.gaps.unknown_values().next()?;
+        if self.gaps.unknown_values().count() == 0 {
+            return None;
+        }
         let (known, unknown) = self.without_guesses(attempt, self.explain_failure(attempt, Some(survivor)));
         (known.causes.is_empty() && !unknown.is_empty()).then_some(unknown)
     }
@@ -245,7 +255,7 @@ impl<'s> KeyCheck<'s> {
 
         let actor = &attempt.comparison.lost.actor;
         let is_about_access = causes.iter().any(|(diagnosis, _)| diagnosis.cause.is_about_access());
-        let twin = (is_about_access && !attempt.uses_resource_grant()).then(|| self.twin(attempt, side)).flatten();
+        let twin = if is_about_access && !attempt.uses_resource_grant() { self.twin(attempt, side) } else { None };
 
         let is_shared = twin.is_none()
             && causes.iter().all(|(diagnosis, _)| diagnosis.place.as_ref().is_none_or(is_shared_by_peers));
@@ -255,7 +265,7 @@ impl<'s> KeyCheck<'s> {
             peers: if is_shared { attempt.peers } else { &[] },
             operations: attempt.usage.operations,
             // A catch-all is not one request, so it has no example.
-            probe: failing_probe.as_ref().filter(|_| !attempt.usage.is_catch_all),
+            probe: if attempt.usage.is_catch_all { None } else { failing_probe.as_ref() },
         };
 
         for (mut diagnosis, mut value) in causes {
@@ -283,7 +293,8 @@ impl<'s> KeyCheck<'s> {
                 remark.append(&unknown_principal_remark());
             }
 
-            match self.gaps.excuse(diagnosis.cause, actor).filter(|_| diagnosis.cause.breaks()) {
+            let excuse = if diagnosis.cause.breaks() { self.gaps.excuse(diagnosis.cause, actor) } else { None };
+            match excuse {
                 Some(Excuse::Accepted) => {
                     tally.accepted_by.insert(Flag::Gap);
                     continue;
@@ -300,7 +311,9 @@ impl<'s> KeyCheck<'s> {
                 None => {}
             }
 
-            tally.certain_causes.extend((diagnosis.cause.breaks() && !remark.is_doubt).then_some(diagnosis.cause));
+            if diagnosis.cause.breaks() && !remark.is_doubt {
+                tally.certain_causes.insert(diagnosis.cause);
+            }
             tally.finding_indexes.insert(tally.findings.add((diagnosis, value), remark, &failure));
         }
         is_shared
@@ -314,8 +327,12 @@ impl<'s> KeyCheck<'s> {
 
     /// Notes a failure for each gap that would take it out of the report once it is accepted.
     fn note_excuses(&self, diagnosis: &Diagnosis, attempt: &Attempt<'_>, notes: &mut Footnotes) {
+        if !diagnosis.cause.breaks() {
+            return;
+        }
+
         let actor = &attempt.comparison.lost.actor;
-        for gap in self.gaps.excusing(diagnosis.cause, actor).into_iter().filter(|_| diagnosis.cause.breaks()) {
+        for gap in self.gaps.excusing(diagnosis.cause, actor) {
             match &diagnosis.problem {
                 // These problems have the key as their subject.
                 Some(problem) if diagnosis.cause < Cause::AliasMissing => {
