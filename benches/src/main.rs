@@ -143,7 +143,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
 
     let mut saved =
-        arguments.write.then(|| Results::resume(files::load(root), build.clone(), benchmarks)).transpose()?;
+        if arguments.write { Some(Results::resume(files::load(root), build.clone(), benchmarks)?) } else { None };
     if build.benches_profile != "dist" {
         eprintln!(
             "keyrum-benches was not built with the `dist` profile: the load generator and the baselines are slower"

@@ -286,6 +286,8 @@ fn explore(settings: &RunSettings, flags: &[&str], program: &str, field: &str) -
     command.args(["lab", "explore", "--fault=throttle,error-before,reset", "--json-file"]).arg(&file).args(flags);
     command.args(["--", "bash", "-c", program]).stdin(Stdio::null()).output()?;
     let result: Value = serde_json::from_slice(&std::fs::read(file)?)?;
-    let number = result[field].as_f64().filter(|_| result["baseline"] == "passed");
-    Ok(number.ok_or_else(|| format!("the exploration did not run: {}", result["reasons"]))?)
+    match result[field].as_f64() {
+        Some(number) if result["baseline"] == "passed" => Ok(number),
+        _ => Err(format!("the exploration did not run: {}", result["reasons"]).into()),
+    }
 }

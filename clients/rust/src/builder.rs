@@ -122,7 +122,7 @@ impl Builder {
         command.args(self.own_arguments());
         let (process, facts) = Process::start(command, &self.flags)?;
         let has_control_api = facts.endpoint.starts_with("http://");
-        let test = has_control_api.then(|| Test::begin(&facts.endpoint, "current")).transpose()?;
+        let test = if has_control_api { Some(Test::begin(&facts.endpoint, "current")?) } else { None };
         Ok(Cluster::new(program, Server::Own(process), facts, test, self.strict))
     }
 

@@ -82,10 +82,12 @@ impl Cluster {
     /// Marks all KMS calls as set-up calls until the guard is dropped. `keyrum lab explore` injects no faults into
     /// set-up calls. Outside the explorer, the guard has no effect. Guards may be nested.
     pub fn setup(&self) -> Result<SetupGuard<'_>, Error> {
-        let test = self.test.as_ref().filter(|_| self.is_explored());
-        if let Some(test) = test {
+        if self.is_explored()
+            && let Some(test) = &self.test
+        {
             test.change_setup(true)?;
+            return Ok(SetupGuard { test: Some(test) });
         }
-        Ok(SetupGuard { test })
+        Ok(SetupGuard { test: None })
     }
 }

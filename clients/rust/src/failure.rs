@@ -29,7 +29,9 @@ impl Cluster {
         };
 
         let message = format!("{error:?}");
-        if let Some(test) = self.test.as_ref().filter(|_| !MAY_FAIL.get()) {
+        if let Some(test) = &self.test
+            && !MAY_FAIL.get()
+        {
             // Some libraries, such as anyhow, show the fields of a source only in this form.
             let fields = format!("{error:#?}");
             test.report_error(json!({

@@ -99,7 +99,9 @@ impl FaultGuard<'_> {
         let was_already_cleared = response.status == 404;
         if !was_already_cleared {
             response.check()?;
-            if let Some(test) = self.cluster.test.as_ref().filter(|_| std::thread::panicking()) {
+            if let Some(test) = &self.cluster.test
+                && std::thread::panicking()
+            {
                 test.state().interrupted_faults.push(number);
             }
         }

@@ -51,14 +51,13 @@ impl FromStr for EndpointUrl {
         let url = if text.contains(':') && !text.contains("://") { format!("http://{text}") } else { text.to_owned() };
         let uri: Uri = url.parse().unwrap_or_default();
         let is_plain = matches!(route_path(&uri), "" | "/") && !text.contains(['@', '?', '#']);
-        let authority = uri.authority().filter(|_| is_plain);
-        let address = authority.and_then(|authority| match authority.port() {
+        let address = uri.authority().and_then(|authority| match authority.port() {
             Some(_) => Some(authority.to_string()),
             // Default to port 80 only if the port is absent, not if it is invalid.
             None => (authority.as_str() == authority.host()).then(|| format!("{authority}:80")),
         });
         match (uri.scheme_str(), address) {
-            (Some("http"), Some(address)) if !address.starts_with(':') => Ok(Self { address }),
+            (Some("http"), Some(address)) if is_plain && !address.starts_with(':') => Ok(Self { address }),
             (Some("https"), _) => {
                 Err("this command cannot connect over HTTPS; use http://HOST:PORT, or select the cluster's data \
                      directory with --data"
@@ -154,9 +153,9 @@ impl EndpointUrl {
         // A request that the endpoint rejects before it reaches the control API gets a KMS error, whose text is in
         // `Message`.
         let message = body["error"].as_str().or(body["Message"].as_str());
-        Err(match message.filter(|_| !status.is_success()) {
-            Some(message) => ControlError::from_status(status.as_u16(), message.to_owned()),
-            None => ControlError::Unavailable(format!(
+        Err(match message {
+            Some(message) if !status.is_success() => ControlError::from_status(status.as_u16(), message.to_owned()),
+            _ => ControlError::Unavailable(format!(
                 "{self} is not a Keyrum endpoint: {path} returned {status} with an unexpected body"
             )),
         })

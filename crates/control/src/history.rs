@@ -125,7 +125,8 @@ pub async fn page(
     }
 
     let mut page = search(cluster, &query, progress).await?;
-    page.warning = warning.filter(|_| query.cursor.is_none() && page.entries.is_empty());
+    let found_nothing = query.cursor.is_none() && page.entries.is_empty();
+    page.warning = if found_nothing { warning } else { None };
     Ok(page)
 }
 
@@ -135,9 +136,9 @@ async fn search(
     query: &HistoryQuery,
     progress: IndexProgress<'_>,
 ) -> Result<HistoryPage, ControlError> {
-    let single_region = query.region.as_ref().filter(|_| !query.all_regions);
-    let Some(region) = single_region else {
-        return multi_region::page(cluster, query, progress).await;
+    let region = match &query.region {
+        Some(region) if !query.all_regions => region,
+        _ => return multi_region::page(cluster, query, progress).await,
     };
 
     let mut nodes = RegionNodes::find(cluster, region).await?;

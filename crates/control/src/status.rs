@@ -114,13 +114,15 @@ async fn report_node(
     process_info: Option<&ProcessInfo>,
 ) -> NodeReport {
     let is_running = process_info.is_none_or(ProcessInfo::is_running);
-    let mut process_state =
-        process_info.filter(|_| !is_running).map_or(cluster.running_state(), |info| info.condition.clone());
+    let (mut process_state, mut status) = match process_info {
+        Some(info) if !is_running => (info.condition.clone(), None),
+        Some(info) => (cluster.running_state(), info.status.clone()),
+        None => (cluster.running_state(), None),
+    };
     let mut pid = process_info.map_or(Some(addresses.pid), |info| info.pid);
     let mut problem = process_info.and_then(|process_info| process_info.last_error.clone());
 
     // The supervisor already has the status of a node that runs in its own process. Other running nodes are queried.
-    let mut status = process_info.filter(|_| is_running).and_then(|info| info.status.clone());
     if is_running && status.is_none() {
         match AdminClient::for_node(world, addresses).status().await {
             Ok(reported) => status = Some(reported),

@@ -531,10 +531,12 @@ impl InitialContents {
 /// fails if nodes have data but the manifest is missing.
 fn read_manifest_checked(root: &Path) -> Result<Option<ClusterManifest>, DataError> {
     let manifest = read_manifest(root)?;
-    match find_node_data(root).filter(|_| manifest.is_none()) {
-        Some(data) => Err(DataError::ManifestMissing { dir: root.to_owned(), data }),
-        None => Ok(manifest),
+    if manifest.is_none()
+        && let Some(data) = find_node_data(root)
+    {
+        return Err(DataError::ManifestMissing { dir: root.to_owned(), data });
     }
+    Ok(manifest)
 }
 
 /// Returns the directory of the first node that has or had data. This does not depend on `cluster.json`.

@@ -389,7 +389,9 @@ pub async fn run(directory: PathBuf, region: Option<&Region>, operation: Operati
                     break;
                 }
             }
-            if let Some(progress) = progress.filter(|_| failures.is_empty()) {
+            if failures.is_empty()
+                && let Some(progress) = progress
+            {
                 progress.finish();
             }
             crate::combine_failures(failures)?;

@@ -76,7 +76,9 @@ impl OpenApi {
                 (name, _) => name.to_owned(),
             });
         }
-        names.extend((schema["nullable"] == true).then(|| "null".to_owned()));
+        if schema["nullable"] == true {
+            names.push("null".to_owned());
+        }
         one_of(&names)
     }
 

@@ -378,8 +378,8 @@ impl RegionClock {
             return;
         }
         let query = &ClockOutlookQuery {
-            planned_ms: self.start_ms.map_or(self.remaining_ms, |_| 0),
-            rotations_since_ms: self.start_ms.filter(|_| self.remaining_ms == 0),
+            planned_ms: if self.start_ms.is_none() { self.remaining_ms } else { 0 },
+            rotations_since_ms: if self.remaining_ms == 0 { self.start_ms } else { None },
         };
         match self.plan.client.read(|node| async move { node.clock_outlook(query).await }).await {
             Ok(outlook) => {

@@ -23,7 +23,10 @@ pub fn no_proxy_variables(endpoint: &str) -> Vec<(&'static str, String)> {
 pub(super) fn extend(endpoint: &str, environment: &BTreeMap<String, String>) -> Vec<(&'static str, String)> {
     // On macOS, NO_PROXY alone would turn off the system's proxy for all hosts.
     let has_proxy = environment.keys().any(|name| PROXY_VARIABLES.contains(&&*name.to_ascii_lowercase()));
-    let uri = endpoint.parse::<Uri>().ok().filter(|_| has_proxy);
+    if !has_proxy {
+        return Vec::new();
+    }
+    let uri = endpoint.parse::<Uri>().ok();
     let Some(host) = uri.as_ref().and_then(Uri::host) else {
         return Vec::new();
     };

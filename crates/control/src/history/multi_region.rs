@@ -77,7 +77,10 @@ pub(super) async fn page(
     }
 
     // Build the `end` cursor. When going forwards, a Region that lags or does not respond keeps its position.
-    let mut end = query.cursor.clone().filter(|_| query.oldest_first).unwrap_or_default();
+    let mut end = match &query.cursor {
+        Some(cursor) if query.oldest_first => cursor.clone(),
+        _ => Cursor::default(),
+    };
     end.clocks = reference_times;
     for (region, lane) in &lanes {
         let position = end.positions.entry(region.clone()).or_default();

@@ -55,7 +55,7 @@ pub async fn add_region(root: &Path, region: &Region, placements: &[NodePlacemen
 
     // Record the addresses of a Region that is new or has not bootstrapped yet. This needs the key of the certificate
     // authority.
-    if !placements.is_empty() && data_dir.region(region).is_none_or(|_| data_dir.is_joining(region)) {
+    if !placements.is_empty() && (data_dir.region(region).is_none() || data_dir.is_joining(region)) {
         if !certs::can_sign(&data_dir.certs()) {
             let dir = data_dir.certs();
             return Err(DataError::CannotSign { dir }.into());

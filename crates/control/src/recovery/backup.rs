@@ -317,7 +317,10 @@ async fn key_files(
 /// host does not respond.
 async fn ca_files(data_dir: &DataDir, nodes: &BTreeMap<NodeName, AdminClient>) -> Result<FileList, Failure> {
     let mut files = data_dir.authority_files()?;
-    for (node, admin) in nodes.iter().filter(|_| data_dir.manifest().is_multi_host()) {
+    if !data_dir.manifest().is_multi_host() {
+        return Ok(files);
+    }
+    for (node, admin) in nodes {
         if files.is_empty() {
             files = fetch_secret_files(node, admin, SecretFiles::Authority).await.unwrap_or_default();
         }

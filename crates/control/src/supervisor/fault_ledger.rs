@@ -63,7 +63,10 @@ impl Supervisor {
             request,
             Request::Kill { .. } | Request::Restart { .. } | Request::Remove { .. } | Request::Heal | Request::Snapshot
         );
-        let Some(api_faults) = self.counted_endpoint().filter(|_| precedes_injection || changes_nodes) else {
+        if !precedes_injection && !changes_nodes {
+            return;
+        }
+        let Some(api_faults) = self.counted_endpoint() else {
             return;
         };
 

@@ -45,7 +45,7 @@ impl Supervisor {
     /// Keeps the endpoint informed of the Regions in which a node has a fault. Never returns.
     pub(super) async fn watch_faults(&self) {
         // Only the nodes of a test cluster have faults.
-        let Some(preference) = self.host.leader_preference().filter(|_| self.settings.api_faults.is_some()) else {
+        let (Some(preference), Some(_)) = (self.host.leader_preference(), &self.settings.api_faults) else {
             return std::future::pending().await;
         };
 

@@ -70,8 +70,10 @@ impl Subcommand for Inject {
 /// Splits `keyrum fault "WORDS"`, the form that the client packages use, and explains words that only the lab accepts.
 pub(super) fn prepare(args: &mut Vec<OsString>) -> Result<(), clap::Error> {
     let usage_error = |message: String| clap::Error::raw(ErrorKind::InvalidSubcommand, message + "\n");
-    let text = args.get(2).filter(|_| args[1] == "fault");
-    let Some(text) = text.and_then(|text| text.to_str()) else {
+    if args.get(1).is_none_or(|command| command != "fault") {
+        return Ok(());
+    }
+    let Some(text) = args.get(2).and_then(|text| text.to_str()) else {
         return Ok(());
     };
     let words = grammar::split(text).map_err(usage_error)?;

@@ -140,7 +140,10 @@ mod tests {
             let names = format!("{:?}", arg.get_value_names());
             let is_path = arg.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>()
                 || names.split(|c: char| !c.is_alphabetic()).any(|word| word == "FILE" || word == "DIR");
-            let Some(flag) = arg.get_long().filter(|_| is_path) else {
+            if !is_path {
+                continue;
+            }
+            let Some(flag) = arg.get_long() else {
                 continue;
             };
             let mut harmless = INPUT_FLAGS.split(' ').chain(DIRECTORY_FLAGS.split(' '));

@@ -105,7 +105,9 @@ mod tests {
         for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
             let path = format!("{prefix}{}", command.get_name());
             all.extend(runnable(command, &format!("{path} ")));
-            all.extend((!command.is_subcommand_required_set()).then(|| (path, command.clone())));
+            if !command.is_subcommand_required_set() {
+                all.push((path, command.clone()));
+            }
         }
         all
     }

@@ -87,9 +87,9 @@ async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
     let mut regions: Vec<Region> = report.nodes.iter().map(|report| report.node.region.clone()).collect();
     regions.dedup();
     regions.sort_by_key(|region| Some(region) != report.default_region.as_ref());
-    let first_use = |name: &str| Region::from_aws_name(name).filter(|_| report.first_use);
     if let Some(region) = &args.region {
-        if !regions.contains(region) && first_use(region.as_str()).is_none() {
+        let starts_on_first_use = report.first_use && Region::from_aws_name(region.as_str()).is_some();
+        if !regions.contains(region) && !starts_on_first_use {
             let names = Vec::from_iter(regions.iter().map(Region::as_str)).join(", ");
             return Err(format!("the cluster has no Region {region}; it has {names}").into());
         }
@@ -114,5 +114,8 @@ async fn environment(args: &Env) -> Result<ClientEnvironment, Failure> {
     };
     let environment = ClientEnvironment { identity, session, endpoint, regions, data };
     environment.check_identity()?;
-    Ok(environment.with_first_use(|name| first_use(name).filter(|_| args.region.is_none())))
+    if report.first_use && args.region.is_none() {
+        return Ok(environment.with_first_use(Region::from_aws_name));
+    }
+    Ok(environment)
 }

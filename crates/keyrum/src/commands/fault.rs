@@ -88,8 +88,10 @@ fn to_json(report: &FaultReport) -> Value {
     // their `process` is that of a running node or "running", and their counts are 0.
     for fault in &report.faults {
         if !holders.iter().any(|holder| holder["node"] == fault.holder) {
-            let representative_node = running_node.filter(|_| fault.holder == ActiveFault::ENDPOINT);
-            let process = representative_node.map_or(&ProcessState::Running, |node| &node.process);
+            let process = match running_node {
+                Some(node) if fault.holder == ActiveFault::ENDPOINT => &node.process,
+                _ => &ProcessState::Running,
+            };
             let faults = faults_of(&fault.holder);
             holders
                 .push(json!({ "node": fault.holder, "process": process, "kills": 0, "pauses": 0, "faults": faults }));

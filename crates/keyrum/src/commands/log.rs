@@ -185,8 +185,13 @@ impl Printer {
     /// standard output contains only entries.
     fn summarize(&self, page: &HistoryPage, differences: &ConsistencyReport) {
         let HistoryQuery { key_id, region, all_regions, .. } = &self.query;
-        let scope = region.as_ref().filter(|_| !all_regions).map_or("any Region", Region::as_str);
-        if let Some(id) = key_id.filter(|_| self.printed == 0) {
+        let scope = match region {
+            Some(region) if !all_regions => region.as_str(),
+            _ => "any Region",
+        };
+        if self.printed == 0
+            && let Some(id) = key_id
+        {
             output::print_stderr(&format!("no matching log entry mentions the key {id} in {scope}"));
         }
         if let Some(warning) = &page.warning {

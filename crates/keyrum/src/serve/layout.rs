@@ -88,7 +88,10 @@ impl Layout {
             nodes: args.nodes.or(first_region_nodes).unwrap_or(DEFAULT_NODES),
         };
 
-        if let Some(account) = settings.account.filter(|_| data_dir.is_some() && args.deployment.account.is_none()) {
+        if let Some(account) = settings.account
+            && data_dir.is_some()
+            && args.deployment.account.is_none()
+        {
             output::print_stderr(&format!(
                 "keyrum: the default account is {account}, as KMS_ACCOUNT_ID says; use --account to reach keys in another one"
             ));

@@ -164,9 +164,11 @@ impl NodeSetup {
         let standalone = RunningCluster::standalone(&self.data_dir).ok();
         let admin_client = standalone.and_then(|standalone| standalone.admin(&self.world, &self.name));
         async move {
-            let file = self.topology.identities.clone().filter(|_| declares_identities);
             let end_attempt = || _ = self.topology.awaits_identity_file.send_replace(false);
-            if let Some((admin_client, file)) = admin_client.zip(file) {
+            if declares_identities
+                && let Some(admin_client) = admin_client
+                && let Some(file) = self.topology.identities.clone()
+            {
                 identities::declare_identities(self.name.clone(), admin_client, file, end_attempt).await;
             }
             end_attempt();

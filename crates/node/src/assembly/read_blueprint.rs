@@ -39,7 +39,7 @@ pub(super) fn read(
     let service = node.service_settings(&storage, files.attestation_roots, files.domain_keys, files.key_stores);
     let is_multi_host = data_dir.manifest().is_multi_host();
     // Only a multi-host cluster uses the node's TLS credentials for more than its peer connections.
-    let credentials = files.links.credentials().cloned().filter(|_| is_multi_host);
+    let credentials = if is_multi_host { files.links.credentials().cloned() } else { None };
     let remote_regions = node.remote_region_config(files.region_key, files.pinned, credentials.clone());
     let (api, admin) = listener_options(topology, &files.admin_token, files.tls, credentials.clone());
     let audit = topology.audit.as_ref();
@@ -68,7 +68,7 @@ pub(super) fn read(
         api: (entry.listen_address(entry.api), api),
         admin: (entry.listen_address(entry.admin), admin),
         admin_token: files.admin_token,
-        admin_directory: crate::data::FileId::of(data_dir.root()).filter(|_| topology.is_supervised),
+        admin_directory: if topology.is_supervised { crate::data::FileId::of(data_dir.root()) } else { None },
         host_routes: credentials.map(|credentials| data_dir.host_handlers(world, name, credentials)),
         ports: entry.listeners().into_iter().collect(),
     })

@@ -93,7 +93,9 @@ impl Storage {
     pub(super) async fn watch_space(self: Arc<Self>, world: World, group: Group) {
         let mut has_warned = false;
         loop {
-            if let Some(begins) = group.history_trimmed_early().filter(|_| !has_warned) {
+            if let Some(begins) = group.history_trimmed_early()
+                && !has_warned
+            {
                 has_warned = true;
                 tracing::warn!(region = %group.region(), node = group.node(), begins,
                     "old event history was deleted to fit the free disk space or the `history` setting; to keep more, \

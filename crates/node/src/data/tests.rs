@@ -387,7 +387,7 @@ fn an_interrupted_reset_is_finished_by_the_next_start() {
         for path in &paths[..deleted] {
             files::remove_all(path).unwrap();
         }
-        if let Some(next) = paths.get(deleted).filter(|_| is_next_partial) {
+        if is_next_partial && let Some(next) = paths.get(deleted) {
             let _ = std::fs::remove_file(next.join("mark"));
         }
         for region in &before.regions[..regenerated] {

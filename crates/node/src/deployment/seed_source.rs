@@ -28,8 +28,9 @@ impl SeedSource {
         let mut parts = argument.as_bytes().splitn(2, |byte| *byte == b'=');
         let target = String::from_utf8_lossy(parts.next().unwrap_or_default());
         let is_plain = target.contains(['/', '.']) || Path::new(&argument).exists();
-        let Some(path) = parts.next().filter(|_| !is_plain) else {
-            return Self::from(PathBuf::from(&argument)).require_path();
+        let path = match parts.next() {
+            Some(path) if !is_plain => path,
+            _ => return Self::from(PathBuf::from(&argument)).require_path(),
         };
         let (stack, region) = match target.split_once('@') {
             Some((stack, region)) => (Some(stack).filter(|name| !name.is_empty()), Some(region)),

@@ -150,8 +150,9 @@ impl QuorumLoss<'_> {
     fn is_already_forced(&self) -> bool {
         let (data_dir, node) = (self.data_dir, self.survivor);
         let was_member = |other: &NodeName| {
-            let region = data_dir.region(&node.region).filter(|_| other.region == node.region && other != node);
-            region.is_some_and(|region| data_dir.node(other).is_some() || region.removed.contains(&other.id))
+            let is_peer = other.region == node.region && other != node;
+            let was_removed = data_dir.region(&node.region).is_some_and(|region| region.removed.contains(&other.id));
+            is_peer && (data_dir.node(other).is_some() || was_removed)
         };
         self.survivor_group.voters.all() == BTreeSet::from([node.id]) && self.lost.iter().all(was_member)
     }

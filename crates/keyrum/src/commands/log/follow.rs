@@ -97,7 +97,9 @@ impl ResetDetector {
         let query = HistoryQuery { region: Some(region.clone()), limit: 1, ..HistoryQuery::default() };
         let newest = anchor_in(&printer.fetch_page(&query).await?);
 
-        if let Some((index, at_ms)) = self.anchor.filter(|_| self.anchor != newest) {
+        if self.anchor != newest
+            && let Some((index, at_ms)) = self.anchor
+        {
             // The query returns entries newest first, so this cursor fetches the entry at the anchor's index.
             let cursor = Some(Cursor::from_iter([(region, index + 1)]));
             let page = printer.fetch_page(&HistoryQuery { cursor, ..query }).await?;

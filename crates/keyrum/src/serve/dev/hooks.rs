@@ -57,13 +57,16 @@ impl DevHooks {
     /// Runs the init scripts, once the upstream responds.
     pub(crate) async fn run_scripts(&self, endpoint: &str, region: &str) {
         self.scripts_target.get_or_init(|| (endpoint.to_owned(), region.to_owned()));
-        if let Some(upstream) = self.upstream.as_deref().filter(|_| !self.scripts.is_empty()) {
+        if !self.scripts.is_empty()
+            && let Some(upstream) = self.upstream.as_deref()
+        {
             wait_for_upstream(upstream).await;
         }
         let data = self.supervisor.data_dir().root().to_owned();
 
         // Like a seed file, the scripts create what the application expects to find ready.
-        let suspended = self.required_waits.as_ref().filter(|_| !self.scripts.is_empty()).map(RequiredWaits::suspend);
+        let suspended =
+            if self.scripts.is_empty() { None } else { self.required_waits.as_ref().map(RequiredWaits::suspend) };
         self.scripts.run(endpoint, region, &data).await;
         if suspended.is_some() {
             let cluster = LocalCluster { directory: data, supervisor: Some(self.supervisor.clone()) };
@@ -110,9 +113,10 @@ impl DevHooks {
     /// Restarts the cluster and reruns the init scripts. If that empties the cluster, it also empties the upstream.
     /// Fails while the scripts are still running.
     async fn restart(self: Arc<Self>) -> Result<(), String> {
-        let scripts_finished = || self.scripts.progress().0;
-        let target = self.scripts_target.get().filter(|_| scripts_finished());
-        let (endpoint, region) = target.ok_or("the cluster is starting; retry after `Ready.`")?;
+        let (endpoint, region) = match self.scripts_target.get() {
+            Some(target) if self.scripts.progress().0 => target,
+            _ => return Err("the cluster is starting; retry after `Ready.`".to_owned()),
+        };
 
         let restarted = self.supervisor.restart(self.is_disposable).await;
         restarted.map_err(|error| error.to_string())?;
@@ -125,7 +129,9 @@ impl DevHooks {
         });
 
         let mut emptied = Ok(());
-        if let Some(upstream) = self.upstream.as_deref().filter(|_| self.is_disposable) {
+        if self.is_disposable
+            && let Some(upstream) = self.upstream.as_deref()
+        {
             emptied = upstream.restart().await;
             // `run_scripts` waits only if there are scripts.
             if emptied.is_ok() && self.scripts.is_empty() {

@@ -215,28 +215,29 @@ impl DataDir {
         let mut image =
             ClusterImage { manifest: self.manifest.clone(), files: self.shared_files()?, states: BTreeMap::new() };
         // A copy that has never run is a backup of its original, so the image gets the original's cluster ID and CA.
-        let original = fs::read(self.root.join(ORIGINAL_MANIFEST)).ok().filter(|_| self.started_here().is_empty());
-        match original.and_then(|text| serde_json::from_slice::<ClusterManifest>(&text).ok()) {
-            Some(original) => {
-                image.manifest.cluster_id = original.cluster_id;
-                let paths = self.relative_files(ORIGINAL_AUTHORITY).into_iter().chain([GAPS_FILE.into()]);
-                image.files.extend(self.read_existing(paths)?);
-            }
-            None => image.files.extend(self.authority_files()?),
+        if let Ok(text) = fs::read(self.root.join(ORIGINAL_MANIFEST))
+            && self.started_here().is_empty()
+            && let Ok(original) = serde_json::from_slice::<ClusterManifest>(&text)
+        {
+            image.manifest.cluster_id = original.cluster_id;
+            let paths = self.relative_files(ORIGINAL_AUTHORITY).into_iter().chain([GAPS_FILE.into()]);
+            image.files.extend(self.read_existing(paths)?);
+        } else {
+            image.files.extend(self.authority_files()?);
         }
 
         for region in &self.manifest.regions {
             // Use the node with the most up-to-date log. Among a majority, that log has every committed entry.
             let (intact, problem) = self.stored_logs(&region.name);
             let has_majority = self.is_quorum(&region.name, |node| intact.iter().any(|(_, has_log)| has_log == node));
-            let newest = intact.into_iter().max().filter(|_| has_majority || may_be_partial);
             let region = &region.name;
-            let Some((_, node)) = newest else {
-                if !may_be_partial {
-                    return Err(self.no_majority_error(region, problem));
+            let node = match intact.into_iter().max() {
+                Some((_, node)) if has_majority || may_be_partial => node,
+                None if may_be_partial => {
+                    image.omit_region(region, "no node of it has usable data here");
+                    continue;
                 }
-                image.omit_region(region, "no node of it has usable data here");
-                continue;
+                _ => return Err(self.no_majority_error(region, problem)),
             };
 
             let state = self.stored_state(&node)?;

@@ -249,7 +249,7 @@ impl Bundle {
             let needs_renewal = |node: &&NodeName| certs::needs_renewal(&data_dir.certs(), &node.region, node.id, now);
             renewed.extend(started.iter().filter(needs_renewal).cloned());
             let is_complete = renewed.is_empty() && !started.iter().any(|node| data_dir.lacks_certificates(node));
-            if let Some(node) = started.first().filter(|_| is_complete) {
+            if is_complete && let Some(node) = started.first() {
                 return Err(BundleError::AlreadyUnpacked { node: node.to_string(), file, dir: root });
             }
         }
