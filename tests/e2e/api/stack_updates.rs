@@ -317,25 +317,41 @@ async fn a_key_that_leaves_its_list_is_disabled() {
     }
 }
 
+/// Starts a cluster on [`ROLE`] with a new path, and returns the path that the role then has. Asserts that the ready file
+/// describes the role as it exists.
+async fn role_path_after_start(dir: &Path, declared_path: &str, flags: &[&str]) -> String {
+    let dev = start_with(dir, &ROLE.replace("/old/", declared_path), flags).await;
+    let stack = &dev.ready.stacks[0];
+    let [arn, id] = ["Arn", "Id"].map(|name| stack["outputs"][name].as_str().unwrap());
+    let path = arn[arn.find('/').unwrap()..=arn.rfind('/').unwrap()].to_owned();
+
+    let (_, shown) = run(&dev, "identity show Worker");
+    assert!(shown.contains(&path) && shown.contains(id), "{stack}: {shown}");
+    assert_eq!(stack["resources"]["Worker"]["arn"], arn);
+    stop(dev).await;
+    path
+}
+
 /// Catches a stack that loses its role through a new path, and a ready file with an ARN or ID that does not exist.
 #[tokio::test]
 async fn a_stack_follows_its_role() {
-    let (dir, update) = (tempfile::tempdir().unwrap(), &["--update-stacks"][..]);
-    let dev = start_with(dir.path(), ROLE, &[]).await;
+    let (update, no_update) = (["--update-stacks"], ["--update-stacks=false"]);
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+
+    // An update creates a deleted role again, under the template's new path.
+    let dev = start_with(dir, ROLE, &[]).await;
     assert!(run(&dev, "identity delete Worker").0);
     stop(dev).await;
-    let no_update = &["--update-stacks=false"][..];
-    for (path, flags, actual) in
-        [("/a/", update, "/a/"), ("/b/", no_update, "/a/"), ("/b/", &[], "/b/"), ("/c/", no_update, "/b/")]
-    {
-        let dev = start_with(dir.path(), &ROLE.replace("/old/", path), flags).await;
-        let (stack, (_, shown)) = (&dev.ready.stacks[0], run(&dev, "identity show Worker"));
-        let [arn, id] = ["Arn", "Id"].map(|name| stack["outputs"][name].as_str().unwrap());
-        assert!(arn.contains(actual) && shown.contains(actual) && shown.contains(id), "{stack}: {shown}");
-        assert_eq!(stack["resources"]["Worker"]["arn"], arn);
-        stop(dev).await;
-    }
-    let dev = start_with(dir.path(), "AWSTemplateFormatVersion: 2010-09-09\nResources: {}", update).await;
+    assert_eq!(role_path_after_start(dir, "/recreated/", &update).await, "/recreated/");
+
+    // Without an update, the role stays where it is. By default, it moves.
+    assert_eq!(role_path_after_start(dir, "/moved/", &no_update).await, "/recreated/");
+    assert_eq!(role_path_after_start(dir, "/moved/", &[]).await, "/moved/");
+
+    // The stack still owns the moved role: it reports the role, and deletes it when the template drops it.
+    assert_eq!(role_path_after_start(dir, "/ignored/", &no_update).await, "/moved/");
+    let dev = start_with(dir, "AWSTemplateFormatVersion: 2010-09-09\nResources: {}", &update).await;
     let (succeeded, listed) = run(&dev, "identity list");
     assert!(succeeded && !listed.contains("Worker"), "{listed}");
 }
