@@ -153,6 +153,10 @@ impl<'g> KeyGaps<'g> {
         self.gaps.iter().copied().filter(|gap| gap.value.is_some())
     }
 
+    pub(crate) fn has_unknown_values(&self) -> bool {
+        self.unknown_values().next().is_some()
+    }
+
     /// Returns whether a gap may be a replica of the key.
     pub(crate) fn may_supply_replica(&self) -> bool {
         self.gaps.iter().any(|gap| gap.kind == GapKind::Key)

@@ -220,7 +220,7 @@ impl<'s> KeyCheck<'s> {
 
     /// Returns the unknown values with which a survivor may serve an attempt, unless it fails there for a known cause.
     pub(super) fn may_serve(&self, attempt: &Attempt<'_>, survivor: &Survivor<'_>) -> Option<Vec<&'s Gap>> {
-        if self.gaps.unknown_values().count() == 0 {
+        if !self.gaps.has_unknown_values() {
             return None;
         }
         let (known, unknown) = self.without_guesses(attempt, self.explain_failure(attempt, Some(survivor)));
