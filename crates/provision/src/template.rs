@@ -343,10 +343,9 @@ fn is_unknown_kms_or_iam_type(kind: &str) -> bool {
 fn evaluate_resources<'a>(evaluator: &'a Evaluator<'a>, report: &mut Report) -> Result<Vec<Evaluated<'a>>> {
     let mut evaluated = Vec::new();
     for scope in evaluator.scopes() {
-        // Looking up a `--seed-parameter` marks it as used. The user may set any declared parameter, even if only
-        // skipped resources refer to it.
+        // The user may set any declared parameter, even if only skipped resources refer to it.
         for (name, _) in scope.stack.template.entries_of("Parameters")? {
-            scope.supplied(name);
+            scope.mark_used(name);
         }
 
         // A resource with a `child` is a nested stack that was read, and has a scope of its own.

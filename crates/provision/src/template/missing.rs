@@ -126,16 +126,16 @@ pub(super) fn unused_override<'a>(evaluator: &'a Evaluator<'a>) -> Option<&'a st
 
     // A stack's `template` lacks the `Resources` section, so search the resources separately.
     for scope in evaluator.scopes() {
-        look_up_all(scope, &scope.stack.template);
+        mark_mentions(scope, &scope.stack.template);
     }
     for (scope, resource) in evaluator.resources() {
-        look_up_all(scope, &resource.node);
+        mark_mentions(scope, &resource.node);
     }
     evaluator.overrides.unused()
 }
 
-/// Evaluates each reference within a value, which marks the supplied values as used.
-fn look_up_all(scope: Scope<'_>, node: &TemplateNode) {
+/// Marks each supplied value that a node mentions as used.
+fn mark_mentions(scope: Scope<'_>, node: &TemplateNode) {
     // A plain text may refer to a supplied value too, as a dynamic reference or as a managed policy's ARN.
     let is_reference = match &node.value {
         Value::Text(text) => text.contains("{{resolve:") || text.contains(":policy/"),
@@ -143,14 +143,14 @@ fn look_up_all(scope: Scope<'_>, node: &TemplateNode) {
         _ => false,
     };
 
-    // `text` and `supplied` are called to mark the values that they look up, so a failure does not matter.
+    // A name can be computed, so only an evaluation finds it. That marks each name which it looks up, even if it fails.
     // The ARN of a managed policy is itself a name, under which the user may supply the policy's document.
     if is_reference
         && let Ok(text) = scope.text(node)
         && PolicyArn::parse(&text).is_some_and(|parts| parts.account.is_some())
     {
-        scope.supplied(&text);
+        scope.mark_used(&text);
     }
 
-    node.children().for_each(|child| look_up_all(scope, child));
+    node.children().for_each(|child| mark_mentions(scope, child));
 }

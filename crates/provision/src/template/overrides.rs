@@ -18,17 +18,25 @@ impl<'a> Overrides<'a> {
         Self { values, used: RefCell::default() }
     }
 
-    /// Returns the last value of `STACK:NAME`, or else of `NAME`. Both count as used.
+    /// Returns the last value of `STACK:NAME`, or else of `NAME`, and marks the name as used.
     pub(super) fn get(&self, stack: &str, name: &str) -> Option<&'a str> {
-        let find = |wanted: &str| {
-            let (name, value) = self.values.iter().rfind(|(name, _)| name == wanted)?;
-            self.used.borrow_mut().insert(name.clone());
-            Some(value.as_str())
-        };
-        // Look up both, so that a `NAME` which this stack replaces is not reported as unused.
-        let for_stack = find(&format!("{stack}:{name}"));
-        let for_all_stacks = find(name);
-        for_stack.or(for_all_stacks)
+        self.mark_used(stack, name);
+
+        let values = self.values;
+        let find = |wanted: &str| values.iter().rfind(|(name, _)| name == wanted);
+        let (_, value) = find(&format!("{stack}:{name}")).or_else(|| find(name))?;
+        Some(value.as_str())
+    }
+
+    /// Notes that a stack mentions a name. That covers both `STACK:NAME` and `NAME`, so that a `NAME` which this stack
+    /// replaces is not reported as unused.
+    pub(super) fn mark_used(&self, stack: &str, name: &str) {
+        let for_stack = format!("{stack}:{name}");
+        for (supplied, _) in self.values {
+            if supplied == name || *supplied == for_stack {
+                self.used.borrow_mut().insert(supplied.clone());
+            }
+        }
     }
 
     /// Returns the value of each name with a prefix, by the rest of the name. All count as used.

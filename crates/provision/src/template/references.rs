@@ -36,6 +36,11 @@ impl<'a> Scope<'a> {
         self.evaluator.overrides.get(&self.stack.target.name, name)
     }
 
+    /// Notes that this stack mentions a name, so that `--seed-parameter NAME` is not rejected as unused.
+    pub(super) fn mark_used(self, name: &str) {
+        self.evaluator.overrides.mark_used(&self.stack.target.name, name);
+    }
+
     /// Evaluates one property of a resource. Returns `None` if it is absent or `AWS::NoValue`.
     pub(super) fn property(self, resource: &Resource, name: &str) -> Result<Option<TemplateNode>> {
         let global = self.global(resource, name);
