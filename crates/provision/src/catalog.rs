@@ -153,8 +153,7 @@ impl LoadedStack {
 
     /// Returns the stack's entry in the ready file.
     pub fn to_json(&self) -> Value {
-        let named = self.resources.iter().filter(|_| self.format != StackFormat::Export);
-        let resources = named.map(|(logical_id, LoadedResource { kind, arn, .. })| {
+        let resources = self.resources.iter().map(|(logical_id, LoadedResource { kind, arn, .. })| {
             // The ID is the value of `Ref`: `alias/NAME`, a policy's ARN, or else the key ID or name.
             let id = match kind.as_str() {
                 ALIAS => keyrum_types::resource_of(arn),
@@ -163,12 +162,13 @@ impl LoadedStack {
             };
             (logical_id.clone(), json!({ "type": kind, "id": id, "arn": arn }))
         });
+        let resources = if self.format == StackFormat::Export { Map::new() } else { Map::from_iter(resources) };
 
         json!({
             "name": self.name,
             "region": self.region,
             "account": self.account.to_string(),
-            "resources": Map::from_iter(resources),
+            "resources": resources,
             "outputs": self.outputs,
         })
     }

@@ -124,17 +124,19 @@ impl InitialContents {
             warn(&warning);
         }
         // The failover check gives such a policy to its holder, but a running cluster cannot.
-        let denies =
-            seeds.iter().filter(|_| !options.is_for_failover_check).flat_map(|it| it.description.detached_denies());
-        for DetachedPolicy { holder, name, .. } in denies {
-            if identities.as_ref().is_some_and(|file| file.declares_name_of(holder)) {
-                return Err(format!(
-                    "a seed file gives the policy {name} to {holder}, which only the identities file defines, so its \
-                     Deny would be lost; define that role or user in a seed file instead"
-                )
-                .into());
+        if !options.is_for_failover_check
+            && let Some(seeds) = &seeds
+        {
+            for DetachedPolicy { holder, name, .. } in seeds.description.detached_denies() {
+                if identities.as_ref().is_some_and(|file| file.declares_name_of(holder)) {
+                    return Err(format!(
+                        "a seed file gives the policy {name} to {holder}, which only the identities file defines, so \
+                         its Deny would be lost; define that role or user in a seed file instead"
+                    )
+                    .into());
+                }
+                warn(&format!("the Deny in the policy {name} does not apply, because no seed file defines {holder}"));
             }
-            warn(&format!("the Deny in the policy {name} does not apply, because no seed file defines {holder}"));
         }
 
         if let Some(organization) = seeds.as_ref().and_then(|seeds| seeds.description.organization.as_ref()) {

@@ -73,7 +73,7 @@ impl SeedFile {
         }
         let templates = catalog.stacks.iter().filter(|stack| stack.format == StackFormat::Template);
         accounts.extend(templates.map(|stack| stack.account));
-        accounts.pop_first().filter(|_| accounts.is_empty())
+        if accounts.len() == 1 { accounts.pop_first() } else { None }
     }
 
     /// Returns the warnings about skipped entries, irregular forms, and templates that AWS would reject. `is_declared`

@@ -182,7 +182,8 @@ pub(crate) fn read(
     }
 
     let has_stacks = !templates.is_empty() || !documents.is_empty();
-    let mut stack_files = StackFiles::read(defaults.policy.data.as_deref().filter(|_| has_stacks))?;
+    let data_dir = if has_stacks { defaults.policy.data.as_deref() } else { None };
+    let mut stack_files = StackFiles::read(data_dir)?;
     if !templates.is_empty() {
         let home = (defaults.account, defaults.region);
         let translated = template::translate(&templates, home, defaults.parameters, &mut stack_files);

@@ -52,7 +52,8 @@ impl Property {
         match self {
             Self::List(items) => items.iter().flat_map(|item| item.find(path)).collect(),
             Self::Unknown(_) => vec![self],
-            _ if path.is_empty() => Vec::from_iter((!self.is_empty()).then_some(self)),
+            _ if path.is_empty() && self.is_empty() => Vec::new(),
+            _ if path.is_empty() => vec![self],
             Self::Text(_) => Vec::new(),
             Self::Map(members) => {
                 members.iter().filter_map(|(name, member)| Some(member.find(after(path, name)?))).flatten().collect()

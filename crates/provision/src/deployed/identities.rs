@@ -179,7 +179,9 @@ impl Builder<'_> {
     /// Returns an identity policy in a form that Keyrum can evaluate. `principal` is its holder, if it has only one.
     fn readable(&mut self, definition: &Definition, principal: Option<&str>, text: &str) -> String {
         let readable = make_readable(text, PolicyKind::Identity);
-        if let Some(flaw) = readable.flaw.filter(|_| !readable.is_exact) {
+        if !readable.is_exact
+            && let Some(flaw) = readable.flaw
+        {
             let reason = format!("Keyrum cannot evaluate all of its policy ({flaw})");
             self.report.skip(definition, Skip::permissions(principal, reason));
         }
@@ -256,8 +258,10 @@ impl Builder<'_> {
     /// Returns the resolved ARNs, by those in the files.
     fn complete_policies(&mut self, name: &HolderName, holder: &mut Holder) -> BTreeMap<String, String> {
         let principal = holder.is_created(name).then_some(holder.arn.as_str());
-        let own_address =
-            holder.entity.as_ref().map(|entity| &entity.definition.address).filter(|_| principal.is_some());
+        let own_address = match &holder.entity {
+            Some(entity) if principal.is_some() => Some(&entity.definition.address),
+            _ => None,
+        };
         for (policy, InlinePolicy { definition, document }) in &mut holder.inline {
             if own_address != Some(&definition.address) {
                 let address = definition.address.clone();

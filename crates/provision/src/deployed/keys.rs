@@ -86,7 +86,7 @@ fn seed_of<'k>(family: &'k [(KeyPlace, Key)], report: &mut Report) -> (KeySeed, 
     }
 
     let can_rotate = seed.origin == Origin::AwsKms && seed.spec == KeySpec::SymmetricDefault;
-    seed.rotation = key.rotation.filter(|_| can_rotate).map(|period| RotationSeed { period, next: None });
+    seed.rotation = if can_rotate { key.rotation.map(|period| RotationSeed { period, next: None }) } else { None };
     (seed, key)
 }
 

@@ -175,10 +175,10 @@ impl Repairer {
 
     /// Spells out an action whose service is a wildcard, such as `*:Get*`, for the services that Keyrum decides.
     fn expand(&self, element: &str, item: &Value) -> Vec<Value> {
-        let name = match item.as_str().filter(|_| element == "Action") {
-            Some("*") if self.kind == PolicyKind::Trust => Some("*"),
-            Some(action) => action.strip_prefix("*:"),
-            None => None,
+        let name = match (element, item.as_str()) {
+            ("Action", Some("*")) if self.kind == PolicyKind::Trust => Some("*"),
+            ("Action", Some(action)) => action.strip_prefix("*:"),
+            _ => None,
         };
         match name {
             Some(name) => SERVICES.iter().map(|service| format!("{service}:{name}").into()).collect(),

@@ -187,7 +187,10 @@ impl DeployedResources {
 
     /// Returns the ARN of a role or user, or `None` for a group, whose members may be any.
     pub(super) fn principal(&self, name: &HolderName) -> Option<&str> {
-        self.holders.get(name).filter(|_| name.kind != HolderKind::Group).map(|holder| holder.arn.as_str())
+        if name.kind == HolderKind::Group {
+            return None;
+        }
+        self.holders.get(name).map(|holder| holder.arn.as_str())
     }
 
     /// Adds the gap of two resources that disagree about what a holder has.

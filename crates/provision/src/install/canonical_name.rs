@@ -49,6 +49,11 @@ pub(super) fn has_generated_id(identity: &Identity) -> bool {
     id_of(identity).is_some_and(|id| id.bytes().skip("AROA".len()).all(|byte| byte.is_ascii_hexdigit()))
 }
 
+/// Returns the unique ID that an identity has in AWS, or `None` if Keyrum has generated its ID.
+pub(super) fn id_in_aws(identity: &Identity) -> Option<&str> {
+    if has_generated_id(identity) { None } else { id_of(identity) }
+}
+
 /// Returns the ARN of a role, user or managed policy in a partition.
 pub(super) fn arn_of(identity: &Identity, partition: &str) -> Option<String> {
     match identity {

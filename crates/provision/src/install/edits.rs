@@ -11,7 +11,7 @@ use keyrum_service::baseline::{Baseline, Definition, ITS_DEFINITION, UpdateScope
 use keyrum_state::{Identity, Role, User};
 use keyrum_types::{alias_arn, hex, key_arn};
 
-use super::canonical_name::{CanonicalName, has_generated_id, id_of};
+use super::canonical_name::{CanonicalName, id_in_aws};
 use super::provenance::{Provenance, SettingKind, companion, companion_of, is_removed, is_unread};
 use super::regions::Regions;
 use super::unknown_settings::UnknownSettings;
@@ -52,7 +52,7 @@ pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: Upda
     let mut given = BTreeSet::from_iter(readable.map(|stack| {
         if stack.name == stack.root_stack.0 { stack_source(&stack.root_stack) } else { companion_of(stack) }
     }));
-    let sources = PartSources::new(catalog, given.clone());
+    let sources = SettingSources::new(catalog, given.clone());
     given.extend(description.key_lists.iter().filter(|list| list.is_traceable).map(|list| list.name.clone()));
 
     // A nested stack that its parent no longer has counts as given, and as empty.
@@ -81,20 +81,22 @@ pub(super) fn read(description: &Description, regions: &Regions<'_>, scope: Upda
 }
 
 /// The sources of the policies and grants: the stacks that give them.
-struct PartSources {
+struct SettingSources {
     known: BTreeMap<(CanonicalName, Setting), BTreeSet<String>>,
     /// The sources of a setting whose givers are unknown.
     all_stacks: BTreeSet<String>,
 }
 
-impl PartSources {
+impl SettingSources {
     fn new(catalog: &Catalog, all_stacks: BTreeSet<String>) -> Self {
         let mut known = BTreeMap::<_, BTreeSet<_>>::new();
         for Giver { stack, owner, setting } in &catalog.givers {
             let stack = &catalog.stacks[*stack];
             let sources = known.entry((CanonicalName::of_arn(owner), setting.clone())).or_default();
             sources.insert(stack_source(&stack.root_stack));
-            sources.extend((stack.name != stack.root_stack.0).then(|| companion_of(stack)));
+            if stack.name != stack.root_stack.0 {
+                sources.insert(companion_of(stack));
+            }
         }
         Self { known, all_stacks }
     }
@@ -107,7 +109,7 @@ impl PartSources {
 }
 
 /// Returns the definition of each key, alias and identity of the files.
-fn definitions(description: &Description, sources: &PartSources) -> BTreeMap<String, Definition> {
+fn definitions(description: &Description, sources: &SettingSources) -> BTreeMap<String, Definition> {
     let resources = description.catalog.resources();
     let stacks =
         BTreeMap::from_iter(resources.map(|(stack, _, it)| (CanonicalName::of_arn(&it.arn), &stack.root_stack)));
@@ -145,7 +147,7 @@ fn definitions(description: &Description, sources: &PartSources) -> BTreeMap<Str
 }
 
 /// Sets the properties of a key in one Region. Its material is none of them, because it is secret and never changes.
-fn define_key(wanted_key: &WantedKey, seed: &KeySeed, sources: &PartSources, definition: &mut Definition) {
+fn define_key(wanted_key: &WantedKey, seed: &KeySeed, sources: &SettingSources, definition: &mut Definition) {
     let settings = seed.settings_in(&wanted_key.region);
     definition.set(DESCRIPTION, &settings.description);
     definition.set_policy(KEY_POLICY, wanted_key.policy.as_deref().unwrap_or_default());
@@ -167,9 +169,9 @@ fn define_key(wanted_key: &WantedKey, seed: &KeySeed, sources: &PartSources, def
     }
 }
 
-fn define_identity(identity: &Identity, sources: &PartSources, definition: &mut Definition) {
+fn define_identity(identity: &Identity, sources: &SettingSources, definition: &mut Definition) {
     // A generated ID follows the path and the stack's name, whose change replaces nothing.
-    definition.set(UNIQUE_ID, id_of(identity).filter(|_| !has_generated_id(identity)).unwrap_or_default());
+    definition.set(UNIQUE_ID, id_in_aws(identity).unwrap_or_default());
     match identity {
         Identity::Policy(policy) => {
             definition.set(NAME, &policy.name);

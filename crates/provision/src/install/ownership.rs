@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_state::{Identity, StackResource, Stacks};
 use keyrum_types::{AccountId, account_id_of, alias_arn, hex, key_arn};
 
-use super::canonical_name::{CanonicalName, has_generated_id, id_of};
+use super::canonical_name::{CanonicalName, id_in_aws};
 use super::provenance::{Provenance, SettingKind, companion_of, is_unread, settings_of};
 use super::regions::{Existing, Regions};
 use crate::catalog::{Catalog, StackFormat};
@@ -60,8 +60,7 @@ fn wanted_provenances(description: &Description) -> BTreeMap<CanonicalName, Prov
     }
 
     for (_, identity) in &description.identities {
-        let unique_ids =
-            id_of(identity).filter(|_| !has_generated_id(identity)).map(str::to_owned).into_iter().collect();
+        let unique_ids = id_in_aws(identity).map(str::to_owned).into_iter().collect();
         let provenance = Provenance { settings: settings_of(identity), unique_ids, ..Provenance::default() };
         provenances.insert(CanonicalName::of_identity(identity), provenance);
     }

@@ -365,9 +365,9 @@ impl<'d> Planner<'d, '_> {
             // No inventory shows what a list had before its baseline, so anything further may have been removed from
             // it.
             if !self.baseline.explains_differences(&arn) {
-                let replicas =
-                    self.further_replicas(comparison).map(|it| format!("its replica in {it} is not in the file"));
-                differences.remarks.extend(replicas);
+                for region in self.further_replicas(comparison) {
+                    differences.remarks.push(format!("its replica in {region} is not in the file"));
+                }
                 if !differences.remarks.is_empty() {
                     self.baseline.doubt(&arn);
                 }
@@ -380,14 +380,24 @@ impl<'d> Planner<'d, '_> {
     }
 
     /// Returns the Regions that have an enabled replica of a key, although its file gives them none.
-    fn further_replicas(&self, comparison: &Comparison<'_>) -> impl Iterator<Item = &Region> {
+    fn further_replicas(&self, comparison: &Comparison<'_>) -> Vec<&Region> {
         let seed = comparison.seed;
-        let is_first = comparison.wanted_key.region == seed.region;
-        let family = comparison.state.family(seed.key).filter(|_| is_first);
-        self.regions.states.iter().filter_map(move |(region, state)| {
-            let is_further = family?.roster.contains_key(region) && seed.regions().all(|listed| listed != region);
-            (is_further && state.key(seed.key)?.state == KeyState::Enabled).then_some(region)
-        })
+        // Only the comparison in the seed's own Region reports them.
+        if comparison.wanted_key.region != seed.region {
+            return Vec::new();
+        }
+        let Some(family) = comparison.state.family(seed.key) else {
+            return Vec::new();
+        };
+
+        let mut further = Vec::new();
+        for (region, state) in &self.regions.states {
+            let is_unlisted = family.roster.contains_key(region) && seed.regions().all(|listed| listed != region);
+            if is_unlisted && state.key(seed.key).is_some_and(|key| key.state == KeyState::Enabled) {
+                further.push(region);
+            }
+        }
+        further
     }
 
     /// Reports the differences of a key's aliases, and adds those that this start creates or moves to `settings`.

@@ -39,7 +39,7 @@ pub(super) fn check(
                     return false;
                 };
                 let uses_policy = iam.policy_arns().any(|arn| *arn == entry.arn);
-                let of_holder = entries.get(holder).filter(|_| regions.is_of_stack(holder));
+                let of_holder = if regions.is_of_stack(holder) { entries.get(holder) } else { None };
                 uses_policy && (is_renamed || !of_holder.is_some_and(|it| follows_new_path(it, iam, &entry.arn)))
             };
 

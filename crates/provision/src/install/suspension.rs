@@ -120,7 +120,8 @@ mod tests {
             assert_eq!(Vec::from_iter(suspension.resumed.into_iter().map(change_of)), resumed);
             for (change, planned) in changes.iter().zip(&steps) {
                 let original = step(*change, planned.wanted_key).settings.is_enabled;
-                assert_eq!(planned.settings.is_enabled, original.filter(|_| !resumed.contains(change)), "{change:?}");
+                let expected = if resumed.contains(change) { None } else { original };
+                assert_eq!(planned.settings.is_enabled, expected, "{change:?}");
             }
         }
     }

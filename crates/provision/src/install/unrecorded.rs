@@ -73,7 +73,7 @@ fn undated_id(identity: &Identity) -> Option<&str> {
 
 /// Returns an identity's ARN in a partition, or `None` unless a template has created the identity.
 fn arn_if_from_template(identity: &Identity, partition: &str) -> Option<String> {
-    arn_of(identity, partition).filter(|_| has_generated_id(identity))
+    if has_generated_id(identity) { arn_of(identity, partition) } else { None }
 }
 
 impl Seeded {
@@ -221,7 +221,9 @@ mod tests {
         let mut seeded = Seeded::default();
         for (number, arn, start) in [(1, "current", 1), (2, "removed", 1), (3, "other", 2), (4, "plain", 3)] {
             let key = KeyRef { account, id: KeyId::single_region([number; 16]) };
-            seeded.template_keys.extend((arn != "plain").then_some(key));
+            if arn != "plain" {
+                seeded.template_keys.insert(key);
+            }
             seeded
                 .creations
                 .insert(arn.to_owned(), Creation { key: Some(key), start: Some((1, start)), settings: [].into() });

@@ -61,7 +61,9 @@ fn values_of(scope: Scope<'_>, resource: &Resource) -> (Property, Scan) {
         members.remove("Policies");
         for name in ["Environment", "KmsKeyArn"] {
             let global = scope.global(resource, name).and_then(|node| evaluate(scope, node));
-            if let Some(global) = global.filter(|_| name == "Environment" || !members.contains_key(name)) {
+            if let Some(global) = global
+                && (name == "Environment" || !members.contains_key(name))
+            {
                 members.insert(format!("Globals.{name}"), global);
             }
         }

@@ -228,7 +228,7 @@ fn text_of(scope: Scope<'_>, resource: &Resource) -> String {
 fn collect(scope: Scope<'_>, node: &TemplateNode, text: &mut String) {
     let is_function =
         node.map().is_ok_and(|fields| fields.keys().any(|name| name == "Ref" || name.starts_with("Fn::")));
-    let result = is_function.then(|| scope.evaluate(node).ok()).flatten();
+    let result = if is_function { scope.evaluate(node).ok() } else { None };
     for value in result.as_ref().unwrap_or(node).one_or_many() {
         match &value.value {
             Value::Text(part) => text.push_str(part),

@@ -135,7 +135,7 @@ impl Translation<'_> {
             definition: (),
             unique_id: Some(name.unique_id),
             // For a supplied policy, `item` is the holder, whose description is not the policy's.
-            description: item.description().filter(|_| item.resource.kind == MANAGED_POLICY),
+            description: if item.resource.kind == MANAGED_POLICY { item.description() } else { None },
             tags: BTreeMap::new(),
             document,
         };
@@ -351,7 +351,9 @@ impl Translation<'_> {
             for (policy, InlinePolicy { definition, document }) in &holder.inline {
                 self.report.notes.extend(definition.resolved_note(&holder.arn, Some(policy), document));
                 self.report.add_policy(&holder.arn, Some(policy), definition.lines.clone());
-                if let Some(address) = definition.resource.clone().filter(|_| holder.is_created(&name)) {
+                if holder.is_created(&name)
+                    && let Some(address) = definition.resource.clone()
+                {
                     let origin = Origin { arn: holder.arn.clone(), policy: Some(policy.clone()), address };
                     self.report.notes.push((definition.stack, Note::Origin(origin)));
                 }

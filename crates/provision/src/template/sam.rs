@@ -160,7 +160,10 @@ pub(super) fn role<'a>(
     };
 
     // Report the unknown properties, because one may be a misspelled `Policies`.
-    let globals = scope.stack.template.find(&["Globals", "Function"]).filter(|_| owner == SamOwner::Function);
+    let globals = match owner {
+        SamOwner::Function => scope.stack.template.find(&["Globals", "Function"]),
+        SamOwner::StateMachine => None,
+    };
     for source in [globals, resource.node.get("Properties")?].into_iter().flatten() {
         for (name, field) in source.map()?.iter().filter(|(name, _)| !known_properties.contains(&name.as_str())) {
             if !name.starts_with("Fn::") {

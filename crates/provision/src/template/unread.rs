@@ -49,9 +49,12 @@ fn values_of(scope: Scope<'_>, resource: &Resource, name: &str) -> Result<Vec<Pr
         return Ok(vec![PropertyValue::Unknown]);
     }
 
-    let shared = resource.node.find(&["Properties", &name]).filter(|_| name.starts_with("ResourceArn"));
-    let shared = shared.into_iter().flat_map(TemplateNode::one_or_many);
-    let other_services = Vec::from_iter(shared.filter_map(|item| ref_to_other_service(scope, item)));
+    let mut other_services = Vec::new();
+    if name.starts_with("ResourceArn")
+        && let Some(shared) = resource.node.find(&["Properties", &name])
+    {
+        other_services.extend(shared.one_or_many().iter().filter_map(|item| ref_to_other_service(scope, item)));
+    }
 
     let items = property.iter().flat_map(TemplateNode::one_or_many);
     Ok(Vec::from_iter(items.filter_map(|item| match &item.value {

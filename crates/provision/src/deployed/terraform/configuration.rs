@@ -156,7 +156,10 @@ impl References {
         {
             return all().all(|other| other == policy || is_within(other, policy)).then_some((policy, "arn"));
         }
-        first.rsplit_once('.').filter(|_| others.iter().all(|other| other == first))
+        if others.iter().any(|other| other != first) {
+            return None;
+        }
+        first.rsplit_once('.')
     }
 
     /// Returns the key resource from which a path selects an instance, and the attribute that the path must have.
@@ -209,10 +212,13 @@ impl Configuration {
                 return Some(ProviderRegion { region: name.parse().ok()?, is_constant: true });
             }
 
+            if provider.module_address.is_some() {
+                return None;
+            }
             let [reference] = expression["references"].as_array()?.as_slice() else {
                 return None;
             };
-            let name = reference.as_str()?.strip_prefix("var.").filter(|_| provider.module_address.is_none())?;
+            let name = reference.as_str()?.strip_prefix("var.")?;
             Some(ProviderRegion { region: variables.get(name)?.0.clone()?, is_constant: false })
         };
         let providers = self.provider_config.iter().flatten();

@@ -70,9 +70,10 @@ impl Context<'_> {
             let target = only(targets)?;
             match wanted {
                 Referent::Key => self.planned_key_name(target, attribute, deployed),
-                Referent::Role if target.kind == Kind::Holder(HolderKind::Role) && target.is_new => {
-                    self.iam_arn(target, "role", deployed).filter(|_| matches!(attribute, "" | "arn"))
-                }
+                Referent::Role if target.kind == Kind::Holder(HolderKind::Role) && target.is_new => match attribute {
+                    "" | "arn" => self.iam_arn(target, "role", deployed),
+                    _ => None,
+                },
                 _ => match referents.get(target.address.as_str())? {
                     (referent, text) if *referent == wanted && IDENTIFIERS.contains(&attribute) => Some(text.clone()),
                     _ => None,

@@ -24,7 +24,10 @@ struct Evidence {
 /// Returns the only item of a collection, or `None` if it has none or several.
 pub(super) fn only<T>(items: impl IntoIterator<Item = T>) -> Option<T> {
     let mut items = items.into_iter();
-    items.next().filter(|_| items.next().is_none())
+    match (items.next(), items.next()) {
+        (Some(item), None) => Some(item),
+        _ => None,
+    }
 }
 
 /// A state or plan, with its stack.

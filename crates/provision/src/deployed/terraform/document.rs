@@ -566,8 +566,10 @@ impl File {
 
 /// Returns what identifies an object that the file owns, or `None` if it has no ARN.
 fn address_and_arn(instance: &Instance) -> Option<(&str, &str)> {
-    let arn = instance.text("arn").filter(|_| instance.kind != Kind::Data)?;
-    Some((instance.address.as_str(), arn))
+    if instance.kind == Kind::Data {
+        return None;
+    }
+    Some((instance.address.as_str(), instance.text("arn")?))
 }
 
 /// Returns the instance at an address, from a sorted list.

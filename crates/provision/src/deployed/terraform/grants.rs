@@ -34,8 +34,8 @@ impl Context<'_> {
         };
 
         let definition = self.definition(instance);
-        let is_known = !instance.is_unknown("operations") && !instance.is_unknown("constraints");
-        let Some(grantee) = instance.text("grantee_principal").filter(|_| is_known) else {
+        let has_known_terms = !instance.is_unknown("operations") && !instance.is_unknown("constraints");
+        let (Some(grantee), true) = (instance.text("grantee_principal"), has_known_terms) else {
             let skip = place.gap(GapKind::KeySettings, "the plan does not know its grantee, operations or constraints");
             let skip = skip.late_if(self.state.is_plan, unknown_value(instance));
             return deployed.report.skip(&definition, skip.keeping([Kept::Setting(place.arn(), setting)]));

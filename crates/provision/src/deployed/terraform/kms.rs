@@ -238,7 +238,10 @@ impl Context<'_> {
 
     pub(super) fn add_alias(&self, instance: &Instance, deployed: &mut DeployedResources) {
         // While a plan changes the target, `target_key_arn` can still be the old one.
-        let target = instance.text("target_key_id").or(instance.text("target_key_arn").filter(|_| !self.state.is_plan));
+        let target = match instance.text("target_key_id") {
+            None if !self.state.is_plan => instance.text("target_key_arn"),
+            id => id,
+        };
         let Some(place) = self.find_key(instance, target, None, deployed) else {
             return self.keep_resource(instance, deployed);
         };

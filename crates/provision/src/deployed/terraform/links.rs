@@ -90,7 +90,7 @@ impl Context<'_> {
         match (target.kind, link.path.as_str(), attribute) {
             (Kind::Holder(kind), path, "id" | "name") => {
                 let names_holder = matches!(path.strip_prefix(kind.word())?, "" | "_name" | "s.*");
-                target.text("name").filter(|_| names_holder).map(str::to_owned)
+                if names_holder { target.text("name").map(str::to_owned) } else { None }
             }
             (Kind::Holder(kind), "grantee_principal" | "retiring_principal", "arn") => {
                 self.iam_arn(target, kind.word(), deployed)
@@ -99,7 +99,7 @@ impl Context<'_> {
                 Kind::ManagedPolicy,
                 "policy_arn" | "permissions_boundary" | "policy_arns.*" | "managed_policy_arns.*",
                 "arn" | "id",
-            ) => target.text("policy").and_then(|_| self.iam_arn(target, "policy", deployed)),
+            ) if target.text("policy").is_some() => self.iam_arn(target, "policy", deployed),
             (Kind::Key { .. }, path, "arn" | "id" | "key_id")
                 if (path.ends_with("key_id") && !path.starts_with("tags")) || path == "primary_key_arn" =>
             {

@@ -124,7 +124,7 @@ impl Context<'_> {
 
         let definer = holder.entity.as_ref().map(|entity| &entity.definition);
         let is_planned = definer.is_some_and(|definer| definer.stack == self.stack);
-        let planned = self.state.planned(&previous.address).filter(|_| is_planned);
+        let planned = if is_planned { self.state.planned(&previous.address) } else { None };
         let is_replaced = planned.is_some_and(|planned| planned.is_new);
         let is_dropped = |held: &Held| match (held.list(), planned) {
             (Some(list), Some(planned)) if planned.is_unknown(list) || held.is_listed_by(planned) => false,
