@@ -9,6 +9,7 @@
 //! represented by its index in the topology.
 
 mod callers;
+mod clock;
 mod expectation;
 mod identity_calls;
 pub mod interpreter;
@@ -36,6 +37,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::experiment::StepRole;
 use crate::scenario::{Event, FaultKind, FaultPlan, NodeChoice};
 use callers::NamedCaller;
+pub use clock::ScenarioClock;
 use expectation::{Comparison, OutcomePattern};
 use identity_calls::IdentityOperation;
 pub use raft_state::RaftMember;

@@ -12,7 +12,7 @@ use std::str::FromStr;
 use serde_json::{Value, json};
 
 use crate::conclusion::SeedTally;
-use crate::experiment::{Experiment, RunSource, Status};
+use crate::experiment::{RunSource, Status};
 use crate::formatting::{count, list};
 use crate::measure::{
     Caveat, FAILED, METRICS, METRICS_LEGEND, Measurements, Metric, OPERATIONS_RULE, SIMULATION_LEGEND, Spread, TOPICS,
@@ -104,8 +104,6 @@ pub struct Cell {
     pub summary: Summary,
     /// The checksum of each seed's trace. Two runs with the same checksum had the same events.
     pub traces: BTreeMap<u64, u64>,
-    /// A warning about the first run whose application began to call only after a fault had begun.
-    late_start: Option<String>,
     runs: Vec<Measurements>,
 }
 
@@ -117,24 +115,6 @@ impl Cell {
             && self.worst_run.as_ref().is_none_or(|(worst, ..)| status > *worst)
         {
             self.worst_run = Some((status, reason.clone(), replay));
-        }
-    }
-
-    /// Keeps a warning if a run's application was so slow to start that it missed a part of the faults. Its figures then
-    /// look better than those of the other runs.
-    pub fn check_start(&mut self, experiment: &Experiment, seed: u64) {
-        /// A fault that begins this early is meant to be there when the application starts.
-        const START_US: u64 = 1_000_000;
-        if let Some(fault) = experiment.faults.first()
-            && let Some(call) = experiment.calls.iter().find(|call| experiment.is_by_application(call))
-            && (START_US..call.start_us).contains(&fault.from_us)
-        {
-            let [call_s, fault_s] = [call.start_us, fault.from_us].map(|us| format_rounded(us as f64 / 1e6));
-            self.late_start.get_or_insert(format!(
-                "With {} and seed {seed}, the application's first call came at {call_s} s, but the first fault at \
-                 {fault_s} s, so its figures miss a part of the faults. Start the faults later, as with --set fault.at=20s.",
-                list(&self.settings)
-            ));
         }
     }
 
@@ -355,16 +335,15 @@ impl Sweep {
         }
     }
 
-    /// Returns a warning for the first cell with runs that did not reach the question, for the first late application,
-    /// and for each setting whose equal rows could be mistaken for a finding.
+    /// Returns a warning for the first cell with runs that did not reach the question, and for each setting whose
+    /// equal rows could be mistaken for a finding.
     fn warnings(&self) -> impl Iterator<Item = String> {
         let unreached = |cell: &Cell| Some(format!("{}: {}", list(&cell.settings), cell.summary.unreached_note()?));
         let without_effect = self.axes_without_effect().map(|axis| {
             format!("The setting {} has no effect in this scenario: all of its values gave the same runs.", axis.name)
         });
         let held_traffic = self.cells.iter().find_map(|cell| cell.summary.held_traffic_note()).map(str::to_owned);
-        let late_start = self.cells.iter().find_map(|cell| cell.late_start.clone());
-        self.cells.iter().find_map(unreached).into_iter().chain(late_start).chain(without_effect).chain(held_traffic)
+        self.cells.iter().find_map(unreached).into_iter().chain(without_effect).chain(held_traffic)
     }
 
     /// Returns the scenario's question, or else its title.

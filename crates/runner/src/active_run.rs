@@ -8,14 +8,14 @@ use std::time::Duration;
 use keyrum_control::Failure;
 use keyrum_lab::experiment::{CheckResult, Experiment};
 use keyrum_lab::left_behind;
-use keyrum_lab::script::ControlRequests;
 use keyrum_lab::script::interpreter::ScriptRun;
+use keyrum_lab::script::{ControlRequests, ScenarioClock};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_lab::workload::{ClientProgress, Phase, WorkloadContext};
 use keyrum_runtime::World;
 use keyrum_terminal::output;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::POLL_INTERVAL;
 use crate::fault_schedule::FaultSchedule;
@@ -28,10 +28,12 @@ use crate::program::{Program, ProgramResult};
 const QUIESCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the clients may take for their final reads.
 const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(90);
+/// How often the run looks for the observer's first results.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The state of a run in progress.
 pub(crate) struct ActiveRun {
-    pub(crate) started_at: Instant,
+    pub(crate) clock: ScenarioClock,
     pub(crate) duration: Duration,
     pub(crate) recovery_timeout: Duration,
     pub(crate) observations: Observations,
@@ -76,7 +78,9 @@ impl ActiveRun {
         let recorder = self.context.recorder.clone();
         if let Some(program) = &mut self.program {
             if !program.is_shell {
-                outcome.program = Some(program.wait_or_terminate(self.program_limit).await?);
+                // A program that has not called yet has used up its time.
+                let limit = if self.clock.is_running() { self.program_limit } else { Duration::ZERO };
+                outcome.program = Some(program.wait_or_terminate(limit).await?);
             }
             // For a program that went on calling, the recovery is part of the experiment.
             let last_call_us = recorder.with_calls(|calls| calls.last().map(|call| call.start_us)).flatten();
@@ -140,77 +144,78 @@ impl ActiveRun {
 
     /// Injects and clears the faults while the clients apply their load.
     async fn run_faults(&mut self, schedule: &mut FaultSchedule) -> Result<(), Failure> {
-        let started_at = self.started_at;
+        self.wait_for_first_call(schedule).await?;
+        if !self.clock.is_running() {
+            return Ok(());
+        }
+
+        // If the script stops early, the remaining faults are skipped.
+        while let Some((script, _)) = &self.script
+            && !(script.is_over() && (script.has_failed() || !schedule.has_pending_listed_fault()))
+        {
+            self.step(schedule).await?;
+        }
+
         if self.program.as_ref().is_some_and(|program| program.is_shell) {
-            self.run_script(schedule).await?;
             self.run_game_day(schedule).await?;
-        } else if self.script.is_some() {
-            self.run_script(schedule).await?;
-        } else {
-            while let Some(at) = schedule.next_at()
-                && self.run_until(at).await
-            {
-                self.injector.run_next_transition(schedule, || started_at.elapsed()).await?;
+        } else if self.script.is_none() {
+            while schedule.next_at().is_some() {
+                self.step(schedule).await?;
             }
-            self.run_until(self.duration).await;
+            sleep(self.duration.saturating_sub(self.clock.elapsed())).await;
         }
         Ok(())
     }
 
-    /// Executes the requests that the script sends to the runner, such as injecting a fault, and the planned faults.
-    /// Returns when the script has ended and all `[[fault]]` tables are done. If the script stopped early, the
-    /// remaining faults are skipped.
-    async fn run_script(&mut self, schedule: &mut FaultSchedule) -> Result<(), Failure> {
-        let started_at = self.started_at;
-        let Some((script, requests)) = &mut self.script else {
-            return Ok(());
-        };
-        while !(script.is_over() && (script.has_failed() || !schedule.has_pending_listed_fault())) {
-            let due = schedule.next_at().map(|at| started_at + at);
-            tokio::select! {
-                Some((request, reply)) = requests.recv() => {
-                    let result = self.injector.execute_script_request(request, schedule, || started_at.elapsed()).await;
-                    let _ = reply.send(result.map_err(|failure| failure.to_string()));
-                }
-                () = sleep_until(due.unwrap_or(started_at)), if due.is_some() => self.injector.run_next_transition(schedule, || started_at.elapsed()).await?,
-                () = sleep(POLL_INTERVAL) => {}
-            }
+    /// Waits until the program's first call starts the clock, and meanwhile injects the faults of time zero. Gives up if
+    /// the program exits, or has had the time of a whole run.
+    async fn wait_for_first_call(&mut self, schedule: &mut FaultSchedule) -> Result<(), Failure> {
+        let deadline = Instant::now() + self.duration + self.program_limit;
+        // A fault may name a leader, and a failed injection is not retried while the clock stands.
+        while !self.clock.is_running() && !self.observations.has_all_leaders() && Instant::now() < deadline {
+            sleep(FIRST_POLL_INTERVAL).await;
+        }
+        while !self.clock.is_running()
+            && !self.program.as_mut().is_none_or(Program::has_exited)
+            && Instant::now() < deadline
+        {
+            self.step(schedule).await?;
         }
         Ok(())
     }
 
     /// Injects and clears the planned faults until the user has left the shell, and all `[[fault]]` tables are done.
     async fn run_game_day(&mut self, schedule: &mut FaultSchedule) -> Result<(), Failure> {
-        let started_at = self.started_at;
-        let mut has_left = false;
-        while !has_left || schedule.has_pending_listed_fault() {
-            match schedule.next_at().map(|at| at.saturating_sub(started_at.elapsed())) {
-                Some(Duration::ZERO) => self.injector.run_next_transition(schedule, || started_at.elapsed()).await?,
-                wait => sleep(wait.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL)).await,
-            }
+        while !self.program.as_mut().is_none_or(Program::has_exited) {
+            self.step(schedule).await?;
+        }
 
-            if !has_left && self.program.as_mut().is_none_or(Program::has_exited) {
-                has_left = true;
-                let first =
-                    if schedule.has_pending_listed_fault() { "finishing the scenario's faults, and then " } else { "" };
-                output::print_stderr(&format!("the game day is over: {first}checking the history"));
-            }
+        let first = if schedule.has_pending_listed_fault() { "finishing the scenario's faults, and then " } else { "" };
+        output::print_stderr(&format!("the game day is over: {first}checking the history"));
+        while schedule.has_pending_listed_fault() {
+            self.step(schedule).await?;
         }
         Ok(())
     }
 
-    /// Sleeps until the time `at` since the start of the run, and returns `true`. Returns `false` early if the program
-    /// has exited without making any call.
-    async fn run_until(&mut self, at: Duration) -> bool {
-        let at = self.started_at + at;
-        let Some(program) = &mut self.program else {
-            sleep_until(at).await;
-            return true;
-        };
-        tokio::select! {
-            () = sleep_until(at) => true,
-            () = program.wait_for_exit_without_calls() => false,
+    /// Starts or ends the fault that is due, or else executes the script's next request. Waits for either for at most
+    /// [`POLL_INTERVAL`].
+    async fn step(&mut self, schedule: &mut FaultSchedule) -> Result<(), Failure> {
+        let now = || self.clock.elapsed();
+        let pause = schedule.next_at().map_or(POLL_INTERVAL, |at| at.saturating_sub(now()).min(POLL_INTERVAL));
+        if pause.is_zero() {
+            return self.injector.run_next_transition(schedule, now).await;
         }
+
+        let Some((_, requests)) = &mut self.script else {
+            sleep(pause).await;
+            return Ok(());
+        };
+        if let Ok(Some((request, reply))) = timeout(pause, requests.recv()).await {
+            let result = self.injector.execute_script_request(request, schedule, now).await;
+            let _ = reply.send(result.map_err(|failure| failure.to_string()));
+        }
+        Ok(())
     }
 }
 

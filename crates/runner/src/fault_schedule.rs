@@ -12,8 +12,8 @@ pub(crate) enum FaultTransition {
     Begin(usize),
 }
 
-/// The planned faults of a run, and the queue of their pending starts and ends. Times are measured from the start of
-/// the clients.
+/// The planned faults of a run, and the queue of their pending starts and ends. Times are those of the
+/// [`ScenarioClock`](keyrum_lab::script::ScenarioClock).
 pub(crate) struct FaultSchedule {
     pub(crate) plan: Vec<FaultPlan>,
     pub(crate) pending: BTreeSet<(Duration, FaultTransition)>,

@@ -86,6 +86,12 @@ impl Observations {
             .map(|(name, _)| name.id)
     }
 
+    /// Returns whether the nodes have been polled, and every Region had a leader.
+    pub(crate) fn has_all_leaders(&self) -> bool {
+        let state = self.0.borrow();
+        !state.nodes.is_empty() && state.nodes.keys().all(|name| self.leader(name.region.as_str()).is_some())
+    }
+
     /// Returns why the observations may not show the final state, if the last call ended at `idle_since_us`. It takes two
     /// polls after that, because one can miss a message that Regions pass on between two of its requests.
     pub(crate) fn final_state_blocker(&self, idle_since_us: u64) -> Option<String> {

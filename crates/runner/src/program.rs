@@ -3,7 +3,6 @@
 //! forwards them to the cluster.
 
 use std::ffi::OsString;
-use std::future::pending;
 use std::io;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -22,6 +21,7 @@ use keyrum_endpoint::{Proxy, ProxyTargets, ProxyTimeouts};
 use keyrum_lab::experiment::{Call, CheckResult, Experiment, FaultWindow, OutputLine};
 use keyrum_lab::history_checks::may_affect_call;
 use keyrum_lab::scenario::Scenario;
+use keyrum_lab::script::ScenarioClock;
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_node::data::DataDir;
@@ -42,9 +42,6 @@ use crate::{RunOptions, game_day, initial_state, namespace};
 /// How long the program may take to exit after SIGTERM, before it gets SIGKILL.
 const TERMINATION_GRACE: Duration = Duration::from_secs(5);
 
-/// How often the runner checks whether the program has exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 /// How often the endpoint's routes are updated.
 const ROUTES_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -54,7 +51,6 @@ pub(crate) struct Program {
     /// Whether the program is the shell of a game day.
     pub(crate) is_shell: bool,
     output: OutputCapture,
-    recorder: Recorder,
     url: String,
     _server: Server,
     /// The tasks that serve the socket for API faults and update the routes. Dropping the set stops them.
@@ -72,7 +68,7 @@ pub(crate) struct ProgramResult {
 
 impl Program {
     /// Starts the recording endpoint and the program. The program's environment directs its AWS clients to that
-    /// endpoint, and its `keyrum` commands to the cluster.
+    /// endpoint, and its `keyrum` commands to the cluster. Its first KMS call starts `clock`.
     pub(crate) async fn start(
         args: &RunOptions,
         world: &World,
@@ -80,6 +76,7 @@ impl Program {
         recorder: &Recorder,
         scenario: &Scenario,
         api_faults: &Arc<ApiFaults>,
+        clock: &ScenarioClock,
     ) -> Result<Self, Failure> {
         // Build the proxy that forwards the program's calls to the nodes.
         let topology = &scenario.topology;
@@ -110,7 +107,8 @@ impl Program {
         // Start the endpoint, which records each call and passes it to the proxy.
         let accounts = initial_state::accounts_by_access_key(&cluster.data_dir, &regions[0]).await?;
         let endpoint = RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts)
-            .with_default_account(deployment.account);
+            .with_default_account(deployment.account)
+            .with_clock(clock.clone());
         let options = Options {
             // Drop the requests that a client abandons, so that they are recorded with an unknown outcome.
             drops_abandoned: true,
@@ -151,22 +149,11 @@ impl Program {
         let api_faults = api_faults.clone();
         tasks.spawn(route_updates);
         tasks.spawn(async move { socket.serve(api_faults).await });
-        Ok(Self { _tasks: tasks, child, is_shell, output: capture, recorder: recorder.clone(), url, _server: server })
+        Ok(Self { _tasks: tasks, child, is_shell, output: capture, url, _server: server })
     }
 
     pub(crate) fn has_exited(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(Some(_)))
-    }
-
-    /// Completes if the program exits without having made any call, in which case the run can end early. Otherwise it
-    /// never completes.
-    pub(crate) async fn wait_for_exit_without_calls(&mut self) {
-        while !self.has_exited() {
-            sleep(POLL_INTERVAL).await;
-        }
-        if self.recorder.call_count() > 0 {
-            pending::<()>().await;
-        }
     }
 
     /// Waits for the program to exit, and terminates it if that takes longer than `limit`.
@@ -230,18 +217,23 @@ impl ProgramResult {
     /// Returns the result of the `program` check. The check fails if the program failed, exceeded its time limit or
     /// made no calls. Its verdict is unknown if the run had faults but no call overlapped with one.
     pub(crate) fn check(&self, experiment: &Experiment) -> CheckResult {
+        let is_by_program = |call: &&Call| experiment.is_by_application(call);
+        let calls: Vec<&Call> = experiment.calls.iter().filter(is_by_program).collect();
+
         let mut problems = Vec::new();
+        let limit = humantime::format_duration(self.limit);
         match self.status {
             Some(status) if !status.success() => problems.push(format!("the application failed ({status})")),
             Some(_) => {}
+            None if calls.is_empty() => problems.push(
+                "the application was terminated before its first call; if it needs longer to start, raise --program-limit"
+                    .to_owned(),
+            ),
             None => problems.push(format!(
-                "the application was still running {} after the last fault and was terminated; \
-                 make it exit on its own, or raise --program-limit",
-                humantime::format_duration(self.limit)
+                "the application was still running {limit} after the last fault and was terminated; \
+                 make it exit on its own, or raise --program-limit"
             )),
         }
-        let is_by_program = |call: &&Call| experiment.is_by_application(call);
-        let calls: Vec<&Call> = experiment.calls.iter().filter(is_by_program).collect();
         if calls.is_empty() {
             problems.push(format!(
                 "the application made no calls to the lab's endpoint, so there is nothing to \
@@ -255,9 +247,11 @@ impl ProgramResult {
         let overlaps_call = |fault: &FaultWindow| calls.iter().any(|call| may_affect_call(call, fault));
         let faults = &experiment.faults;
         if problems.is_empty() && !faults.is_empty() && !faults.iter().any(overlaps_call) {
-            let seconds = faults[0].from_us as f64 / 1e6;
+            let seconds = faults[0].from_us.saturating_sub(calls[0].start_us) as f64 / 1e6;
             let reason = format!(
-                "the application made no call to an affected Region while a fault was active, so the run did not test it under faults. The first fault began at {seconds:.1} s; keep the application calling, or move the faults"
+                "the application made no call to an affected Region while a fault was active, so the run did not test \
+                 it under faults. The first fault began {seconds:.1} s after its first call; keep the application \
+                 calling, or move the faults"
             );
             return CheckResult::unknown("program", reason);
         }

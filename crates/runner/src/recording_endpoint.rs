@@ -15,6 +15,7 @@ use keyrum_endpoint::api_faults::FAULT_HEADER;
 use keyrum_endpoint::route::{classify, kms_target};
 use keyrum_lab::experiment::{Cause, DEFAULT_ACCOUNT, Outcome, PROGRAM_CLIENT_PREFIX};
 use keyrum_lab::same_work::invocation_id;
+use keyrum_lab::script::ScenarioClock;
 use keyrum_lab::workload::api::outcome_of;
 use keyrum_lab::workload::recorder::{CallStart, Recorder};
 use keyrum_runtime::{BoxFuture, lock};
@@ -31,6 +32,7 @@ use serde_json::Value;
 pub struct RecordingEndpoint {
     upstream: Box<dyn Handler>,
     recorder: Recorder,
+    clock: ScenarioClock,
     lanes: Mutex<Vec<Lane>>,
     /// The Region of unsigned calls.
     default_region: String,
@@ -58,6 +60,7 @@ impl RecordingEndpoint {
         Self {
             upstream: Box::new(upstream),
             recorder,
+            clock: ScenarioClock::default(),
             lanes: Mutex::default(),
             default_region,
             default_account: None,
@@ -68,6 +71,12 @@ impl RecordingEndpoint {
     /// Sets the account to which the cluster assigns undeclared access keys.
     pub fn with_default_account(mut self, account: Option<AccountId>) -> Self {
         self.default_account = account.map(|account| account.to_string()).filter(|account| account != DEFAULT_ACCOUNT);
+        self
+    }
+
+    /// Sets the clock that the first KMS call starts.
+    pub(crate) fn with_clock(mut self, clock: ScenarioClock) -> Self {
+        self.clock = clock;
         self
     }
 
@@ -98,6 +107,7 @@ impl RecordingEndpoint {
         };
         let caller = caller.or_else(|| self.default_account.clone());
 
+        self.clock.start();
         let (lane, client) = self.acquire_lane();
         let call_number = self.recorder.start_call(CallStart {
             client,

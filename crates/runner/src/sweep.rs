@@ -18,6 +18,9 @@ pub struct CellRuns {
 impl CellRuns {
     /// Reads and checks the scenario. `args` are those of the `keyrum lab run` that would run all seeds of the cell.
     pub fn prepare(args: RunOptions) -> Result<Self, Failure> {
+        if args.is_game_day() {
+            return Err("a sweep cannot hold a game day; give the shell a script, or use `keyrum lab run`".into());
+        }
         let power_loss = None;
         Ok(Self { scenario: load_scenario(&args, power_loss)?, args })
     }

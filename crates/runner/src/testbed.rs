@@ -11,8 +11,8 @@ use keyrum_checkers::LEFT_BEHIND;
 use keyrum_control::Failure;
 use keyrum_lab::experiment::{Experiment, PROGRAM_CLIENT_PREFIX, RegionMembers};
 use keyrum_lab::scenario::{ExecutionMode, Scenario};
-use keyrum_lab::script::ControlRequests;
 use keyrum_lab::script::interpreter::ScriptRun;
+use keyrum_lab::script::{ControlRequests, ScenarioClock};
 use keyrum_lab::workload::api::RecordingClient;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_lab::workload::{ClientHost, ClientProgress, ClientTask, Phase, WorkloadContext};
@@ -75,7 +75,7 @@ struct Testbed<'a> {
     scenario: &'a Scenario,
     args: &'a RunOptions,
     mode: ExecutionMode,
-    started_at: Instant,
+    clock: ScenarioClock,
     recorder: Recorder,
     observations: Observations,
     /// The faults that the program injects itself with `keyrum fault`. The observer detects them.
@@ -115,13 +115,18 @@ impl<'a> Testbed<'a> {
         let started_at = Instant::now();
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*world.entropy);
+        let clock = ScenarioClock::default();
+        if !args.has_application() {
+            clock.start();
+        }
+
         let cluster_map = cluster.cluster_map(&deployment);
         cluster_map.adopt(&deployment);
         Ok(Self {
             scenario,
             args,
             mode: process_mode(power_loss),
-            started_at,
+            clock,
             recorder,
             observations: Observations::default(),
             program_faults: ProgramFaults::new(if args.is_game_day() { Author::User } else { Author::Application }),
@@ -184,6 +189,7 @@ impl<'a> Testbed<'a> {
         let start_spread_ms = 0;
         let script = ScriptRun::new(self.scenario, &context, start_spread_ms);
         if let Some((script, _)) = &script {
+            script.set_clock(self.clock.clone());
             let identities = processes::identities(&self.cluster.data_dir).await?;
             for warning in script.set_principals(&identities)? {
                 output::print_stderr(&format!("warning: {warning}"));
@@ -199,6 +205,7 @@ impl<'a> Testbed<'a> {
                 &self.recorder,
                 self.scenario,
                 &self.access.cluster_map.api_faults,
+                &self.clock,
             );
             Some(started.await?)
         } else {
@@ -211,7 +218,7 @@ impl<'a> Testbed<'a> {
     fn active_run(&self, clients: Clients, duration: Duration, packets: Option<Rc<PacketFilter>>) -> ActiveRun {
         let program_limit = self.args.program_limit.or(self.scenario.program_limit);
         ActiveRun {
-            started_at: self.started_at,
+            clock: self.clock.clone(),
             duration,
             recovery_timeout: RECOVERY_TIMEOUT + self.scenario.settling_allowance(),
             observations: self.observations.clone(),

@@ -109,6 +109,10 @@ fn an_idle_or_hanging_application_fails() {
     assert!(stdout.contains("AWS_ENDPOINT_URL"), "{stdout}");
     assert!(experiment.ended_us < 3_000_000, "the run continued after the application had exited");
 
+    let (output, ..) = run_scenario(ONE_NODE, &["--program-limit", "100ms", "--", "sleep", "100"]);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(super::unwrapped(&lossy_text(&output.stdout)).contains("terminated before its first call"), "{output:?}");
+
     let hanging_script = format!("{CREATE_KEY}\nsleep 100");
     let args = ["--program-limit", "100ms", "--", "bash", "-c", &hanging_script];
     let (output, experiment, _) = run_scenario(ONE_NODE, &args);
@@ -116,6 +120,42 @@ fn an_idle_or_hanging_application_fails() {
     assert_eq!(output.status.code(), Some(1), "{stdout}");
     assert!(stdout.contains("was still running 100ms after the last fault"), "{stdout}");
     assert_eq!(experiment.calls.len(), 1);
+}
+
+/// Catches faults that pass while the application is still starting, and a script's setup or a fault at time zero that
+/// comes only after the application's first call.
+#[test]
+fn the_faults_wait_for_the_applications_first_call() {
+    let scenario = "title = 'a slow start'
+        script = '''
+        us-east-1 ListKeys
+        wait 300ms
+        fault answer ThrottlingException Sign --for 100ms
+        wait 100ms
+        '''
+        [topology]
+        regions = 1
+        nodes = 1
+        [[fault]]
+        inject = 'slow-disk 1ms us-east-1/leader'
+        at = '0s'
+        for = '500ms'
+        [[fault]]
+        inject = 'answer ThrottlingException Verify'
+        at = '200ms'
+        for = '100ms'";
+    // The application starts for longer than all faults last, and not before the first one is active.
+    let wait_for_fault = "until \"$KEYRUM_BIN\" fault status | grep -q 'disk sync'; do sleep 0.1; done";
+    let program = format!("{wait_for_fault}; sleep 1\n{CREATE_KEY}");
+    let (output, experiment, _) = run_scenario(scenario, &["--", "bash", "-c", &program]);
+
+    let ([setup, first_call, ..], [initial, listed, scripted]) = (&experiment.calls[..], &experiment.faults[..]) else {
+        panic!("{output:?}")
+    };
+    assert!(setup.operation == "ListKeys" && experiment.is_by_application(first_call), "{:?}", experiment.calls);
+    let after_call_ms = |at_us: u64| at_us.saturating_sub(first_call.start_us) / 1_000;
+    assert!(initial.from_us < first_call.start_us && after_call_ms(initial.until_us.unwrap()) >= 450, "{initial:?}");
+    assert!([listed, scripted].iter().all(|fault| after_call_ms(fault.from_us) >= 150), "{:?}", experiment.faults);
 }
 
 /// Catches a run of several seeds that runs only one, that passes although one seed failed, or whose reports overwrite

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use keyrum_prerequisites::{Prerequisite, network_tools};
 use keyrum_tests::keyrum;
 
-use crate::lab::run::{lossy_text, run_scenario};
+use crate::lab::run::{CREATE_KEY, lossy_text, run_scenario};
 
 const SCENARIO: &str = r#"
 title = "packets"
@@ -37,8 +37,8 @@ verdict = "true"
 
 /// A script that runs inside the lab's network namespace.
 ///
-/// It waits until the nftables rules of the first two faults have counted packets. It then checks that there is only
-/// one network interface (exit code 8), and creates a key (exit code 9).
+/// After a first call, which starts the faults' clock, it waits until the nftables rules of the first two faults have
+/// counted packets. It then checks that there is only one network interface (exit code 8), and creates a key (exit code 9).
 const NAMESPACE_SCRIPT: &str = r#"
 PATH=$PATH:/usr/sbin:/sbin
 for fault in 0 1; do
@@ -78,7 +78,8 @@ fn packets_are_dropped_in_a_network_namespace() {
     if !can_use_network_namespaces() {
         return;
     }
-    let (output, experiment, report) = run_scenario(SCENARIO, &["--packets", "--", "bash", "-c", NAMESPACE_SCRIPT]);
+    let program = format!("{CREATE_KEY}{NAMESPACE_SCRIPT}");
+    let (output, experiment, report) = run_scenario(SCENARIO, &["--packets", "--", "bash", "-c", &program]);
     assert!(output.status.success(), "{output:?}");
     assert!(experiment.healed_at_us.is_some());
     let kinds: Vec<_> = experiment.faults.iter().map(|f| f.kind.as_ref()).collect();
@@ -90,7 +91,7 @@ fn packets_are_dropped_in_a_network_namespace() {
     let leaders: std::collections::BTreeSet<_> = observed_leaders.collect();
     assert!(leaders.len() > 1, "the leader never changed: {leaders:?}");
     assert!(experiment.replay.contains(" --packets -- bash") && report.contains("--packets"));
-    assert_eq!(experiment.calls.len(), 1);
+    assert_eq!(experiment.calls.len(), 2);
 
     // An application that fails inside the namespace fails the run.
     let short_scenario = "title = \"x\"\nminutes = 0.05\n[topology]\nregions = 1\n";

@@ -203,9 +203,8 @@ fn extended_a_sweep_compares_the_policies_of_an_application() {
     }
     let directory = tempfile::tempdir().unwrap();
     let application = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/policies.py");
-    // The script's clients fail often with one attempt. The faults are long, so that a slow start still meets them.
-    let arguments = "brown-out --set nodes=1 --set values.attempts=1 --set fault.for=30s \
-                     --vary values.policy=retry,fallback --seeds 1";
+    // The script's clients fail often with one attempt.
+    let arguments = "brown-out --set nodes=1 --set values.attempts=1 --vary values.policy=retry,fallback --seeds 1";
     let output =
         shell(directory.path(), &format!("keyrum lab sweep {arguments} --json -o r.html -- python3 '{application}'"));
     assert!(output.status.success(), "{output:?}");

@@ -25,8 +25,8 @@ use crate::formatting::compact_duration;
 pub(super) struct FaultTable {
     /// The fault, as the words after `keyrum fault`, such as `"delay 50ms us-east-1/leader"`.
     pub(super) inject: String,
-    /// When the fault begins, measured from the start of the clients. In a simulation, the nodes start at that moment
-    /// too, and elect their first leader shortly after it.
+    /// When the fault begins, measured from the start of the clients, or from your application's first KMS call. In a
+    /// simulation, the nodes start at that moment too, and elect their first leader shortly after it.
     #[serde(deserialize_with = "time")]
     pub(super) at: Duration,
     /// How long the fault lasts. The fault must end before the scenario's `minutes` are over. A fault without a

@@ -11,7 +11,7 @@ mod client;
 mod highlights;
 mod recovery;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::callers::Principals;
 use super::step::LineResult;
 use super::values::Variables;
-use super::{Action, CHECK, ControlReply, ControlRequest, ControlRequests, Script, Statement};
+use super::{Action, CHECK, ControlReply, ControlRequest, ControlRequests, ScenarioClock, Script, Statement};
 use crate::experiment::{
     CheckResult, CheckVerdict, Experiment, LineValue, Outcome, ScriptStep, StepRole, Unexpected, Violation,
 };
@@ -75,6 +75,8 @@ pub struct ScriptRun {
     wait_limit: Duration,
     /// The longest delay of a concurrent client's start.
     start_spread_ms: u64,
+    /// The clock whose start the timed lines wait for. A simulation has none.
+    clock: OnceCell<ScenarioClock>,
     /// The users and roles that the cluster has started with.
     principals: RefCell<Principals>,
     steps: RefCell<Vec<ScriptStep>>,
@@ -129,6 +131,7 @@ impl ScriptRun {
             is_changed_built_in: scenario.is_changed_built_in,
             wait_limit: base_wait_limit + scenario.settling_allowance(),
             start_spread_ms,
+            clock: OnceCell::new(),
             principals: RefCell::default(),
             steps: RefCell::default(),
             outcomes: RefCell::default(),
@@ -152,6 +155,11 @@ impl ScriptRun {
         let default_account = self.context.hosts[0].cluster.account;
         let Script { statements, created_roles, .. } = &*self.script;
         super::callers::check(statements, &self.principals.borrow(), created_roles, default_account)
+    }
+
+    /// Makes the lines that pause or that clear a fault wait until `clock` runs.
+    pub fn set_clock(&self, clock: ScenarioClock) {
+        let _ = self.clock.set(clock);
     }
 
     /// Executes the script until it ends or a line fails.

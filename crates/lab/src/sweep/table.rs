@@ -255,19 +255,6 @@ mod tests {
         assert!(text.contains("minutes has no effect") && !text.contains("nodes has no effect"), "{text}");
     }
 
-    /// Catches figures that look good only because the application was not yet calling during the faults.
-    #[test]
-    fn a_late_application_is_named() {
-        for (fault_ms, is_late) in [(0, false), (5_000, true), (9_000, false)] {
-            let mut run =
-                crate::measure::metrics::tests::record(&format!("{fault_ms} 20000 fault answer, 8000 8010 Encrypt @1"));
-            run.clients = vec!["script/main".to_owned(), "program-1".to_owned()];
-            let mut sweep = Sweep::new(&["values.policy=a".parse().unwrap()], &[]).unwrap();
-            sweep.cells[0].check_start(&run, 1);
-            assert_eq!(sweep.answer_notes().concat().contains("first call came at 8 s"), is_late, "{fault_ms}");
-        }
-    }
-
     /// Catches a sweep that shows how long a `within` line waited, but not what its call returned meanwhile.
     #[test]
     fn a_wait_shows_its_earlier_results() {

@@ -79,6 +79,12 @@ impl<'s> ScriptClient<'s> {
         Box::pin(async move {
             let run = self.run;
             for statement in statements {
+                if let Action::Sleep(_) | Action::Repeat(RepeatLimit::For(_), _) | Action::Heal(_) = statement.action
+                    && let Some(clock) = run.clock.get()
+                {
+                    clock.wait_for_start().await;
+                }
+
                 match &statement.action {
                     Action::Repeat(limit, body) => {
                         // The block counts its repetitions in `$i`, so an enclosing block's `$i` is restored

@@ -91,7 +91,6 @@ fn record(cell: &mut Cell, experiment: &Experiment, seed: u64, args: &LabSweep) 
 
     // Without a call of the application, the metrics would be those of the script.
     if experiment.has_application() {
-        cell.check_start(experiment, seed);
         let adds_defaults = true;
         cell.summary.merge(&Summary::of(experiment, seed, None, &args.view.metrics, adds_defaults));
         cell.add_measurements(Measurements::of(experiment));
