@@ -74,9 +74,9 @@ fn source_location(line: &str) -> Option<String> {
 
     // The others have a word such as `a.mjs:12:5`.
     line.split([' ', '(', ')']).find_map(|word| {
-        let mut parts = word.trim_start_matches("file://").split(':');
-        let file = parts.next()?;
-        let number: u32 = parts.next()?.parse().ok()?;
+        let mut segments = word.trim_start_matches("file://").split(':');
+        let file = segments.next()?;
+        let number: u32 = segments.next()?.parse().ok()?;
         let (_, extension) = file.rsplit_once('.')?;
         let is_source = EXTENSIONS.contains(&extension);
         is_source.then(|| format!("{file}:{number}"))

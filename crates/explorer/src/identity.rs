@@ -423,12 +423,12 @@ fn mask_variable_words(member: &str, value: &str) -> String {
     }
 
     let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
-    // A part is a word with the separator that follows it.
-    let mask = |part: &str| {
-        let word = part.trim_end_matches(is_separator);
+    // A token is a word with the separator that follows it.
+    let mask = |token: &str| {
+        let word = token.trim_end_matches(is_separator);
         // The API's own constants, such as AES_256, begin with a capital.
         let has_digit = word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with(char::is_uppercase);
-        if is_hex(word) || has_digit { format!("*{}", &part[word.len()..]) } else { part.to_owned() }
+        if is_hex(word) || has_digit { format!("*{}", &token[word.len()..]) } else { token.to_owned() }
     };
     value.split_inclusive(is_separator).map(mask).collect()
 }

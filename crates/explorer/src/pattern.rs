@@ -60,17 +60,17 @@ impl fmt::Display for CallPattern {
 impl CallPattern {
     /// Returns whether the pattern selects the call with this ID.
     pub(crate) fn matches(&self, id: &str) -> bool {
-        self.matches_each_part(id) || without_suffix(id).is_some_and(|shared| self.matches_each_part(&shared))
+        self.matches_each_segment(id) || without_suffix(id).is_some_and(|shared| self.matches_each_segment(&shared))
     }
 
-    /// Returns whether the pattern's Region, operation and hash each match that part of the ID, whose hash keeps its
-    /// suffix. Parts that the pattern omits match anything.
-    fn matches_each_part(&self, id: &str) -> bool {
+    /// Returns whether the pattern's Region, operation and hash each match that segment of the ID, whose hash keeps its
+    /// suffix. Segments that the pattern omits match anything.
+    fn matches_each_segment(&self, id: &str) -> bool {
         // A pattern without a slash names only an operation, so the ID's Region is skipped.
         let skipped = usize::from(!self.0.contains('/'));
-        self.0.split('/').zip(id.split('/').skip(skipped)).all(|(pattern, part)| {
-            glob(pattern, part)
-                || (pattern == CRYPTOGRAPHIC && Operation::from_name(part).is_some_and(Operation::is_cryptographic))
+        self.0.split('/').zip(id.split('/').skip(skipped)).all(|(pattern, segment)| {
+            glob(pattern, segment)
+                || (pattern == CRYPTOGRAPHIC && Operation::from_name(segment).is_some_and(Operation::is_cryptographic))
         })
     }
 }
@@ -78,8 +78,8 @@ impl CallPattern {
 /// Returns an ID that ends with `HASH-SUFFIX.N` as `HASH.N`, which selects all calls that share the hash. The
 /// repetition `.N` is optional. Returns `None` if the ID has no suffix.
 fn without_suffix(id: &str) -> Option<String> {
-    let (call, last_part) = id.rsplit_once('/')?;
-    let (hash, suffix) = last_part.split_once('-')?;
+    let (call, last_segment) = id.rsplit_once('/')?;
+    let (hash, suffix) = last_segment.split_once('-')?;
     let repetition = suffix.find('.').map_or("", |dot| &suffix[dot..]);
     Some(format!("{call}/{hash}{repetition}"))
 }
@@ -99,9 +99,9 @@ fn glob(pattern: &str, text: &str) -> bool {
         return false;
     };
 
-    // The literal parts between the stars must occur in order.
-    for part in middle.split('*') {
-        match remaining.split_once(part) {
+    // The literal texts between the stars must occur in order.
+    for segment in middle.split('*') {
+        match remaining.split_once(segment) {
             Some((_, after)) => remaining = after,
             None => return false,
         }

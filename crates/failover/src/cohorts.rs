@@ -84,7 +84,7 @@ struct Glob {
 
 impl Glob {
     fn new(pattern: &str) -> Self {
-        let literal = pattern.split(['*', '?']).max_by_key(|part| part.len()).unwrap_or_default();
+        let literal = pattern.split(['*', '?']).max_by_key(|piece| piece.len()).unwrap_or_default();
         Self { pattern: pattern.to_owned(), literal: literal.to_owned() }
     }
 

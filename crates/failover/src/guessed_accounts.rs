@@ -67,6 +67,6 @@ fn may_stand_for(admitted: &str, guess: &str) -> bool {
     // A group or a managed policy can belong to a principal of any name.
     let is_principal = guess.contains(":role/") || guess.contains(":user/");
     let name = guess.rsplit('/').next().unwrap_or_default();
-    let has_name = admitted.split('/').any(|part| part.eq_ignore_ascii_case(name));
+    let has_name = admitted.split('/').any(|segment| segment.eq_ignore_ascii_case(name));
     is_elsewhere && (admitted.ends_with(":root") || has_name || !is_principal)
 }

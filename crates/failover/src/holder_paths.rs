@@ -72,8 +72,8 @@ fn has_path(arn: &str) -> bool {
 /// Returns whether an ARN or pattern would match `holder` if that had the right path. Only AWS gives policies to the
 /// roles under `/aws-reserved/` and `/aws-service-role/`.
 fn may_name(pattern: &str, holder: &str) -> bool {
-    let parts = pattern.split_once('/').zip(pattern.rsplit('/').next()).zip(holder.split_once('/'));
-    parts.is_some_and(|(((start, path), last), (holder_start, name))| {
+    let segments = pattern.split_once('/').zip(pattern.rsplit('/').next()).zip(holder.split_once('/'));
+    segments.is_some_and(|(((start, path), last), (holder_start, name))| {
         let is_reserved = path.starts_with("aws-reserved/") || path.starts_with("aws-service-role/");
         !is_reserved && matches_wildcards(last, name) && matches_wildcards(start, holder_start)
     })

@@ -53,20 +53,20 @@ pub(crate) fn parameter_values(key: &str, operation: GrantOperation, spec: KeySp
 
 /// Returns a text that matches a pattern, and as few other patterns as possible. An ARN stays well-formed.
 pub(crate) fn matching_text(pattern: &str, region: &Region, account: &str) -> String {
-    // An ARN has six parts: `arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`. A final `*` may stand for several.
-    let mut parts = Vec::from_iter(pattern.splitn(6, ':'));
-    if parts[0] == "arn" {
+    // An ARN has six segments: `arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`. A final `*` may stand for several.
+    let mut segments = Vec::from_iter(pattern.splitn(6, ':'));
+    if segments[0] == "arn" {
         if pattern.ends_with('*') {
-            parts.resize(6, "*");
+            segments.resize(6, "*");
         }
         // Use the real partition, Region and account wherever the pattern admits them.
         for (index, value) in [(1, region.partition()), (3, region.as_str()), (4, account)] {
-            if let Some(part) = parts.get_mut(index).filter(|part| matches_wildcards(part, value)) {
-                *part = value;
+            if let Some(segment) = segments.get_mut(index).filter(|segment| matches_wildcards(segment, value)) {
+                *segment = value;
             }
         }
     }
-    parts.join(":").replace('*', OTHER).replace('?', "0")
+    segments.join(":").replace('*', OTHER).replace('?', "0")
 }
 
 /// Returns the request values worth trying for one `value` of a condition, such as 5, 4 and 6 for the number 5. If

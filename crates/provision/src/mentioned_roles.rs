@@ -46,7 +46,7 @@ impl MentionedRoles {
     /// because what follows may be a secret.
     pub(crate) fn arns_in(text: &str) -> Vec<String> {
         let mut roles = Self::default();
-        text.split(',').for_each(|part| roles.scan(part));
+        text.split(',').for_each(|piece| roles.scan(piece));
         let named = roles.0.iter().filter(|(_, name)| !name.is_empty());
         named.map(|(account, name)| format!("{}:role/{name}", account.map_or_default(|it| it.to_string()))).collect()
     }

@@ -101,7 +101,7 @@ pub(crate) struct StackFiles {
 /// Returns the name of a file up to its first dot, as a stack name. Leading dots are ignored.
 pub(crate) fn default_name(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    let stem = name.split('.').find(|part| !part.is_empty()).unwrap_or("stack");
+    let stem = name.split('.').find(|segment| !segment.is_empty()).unwrap_or("stack");
     stem.replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }
 
@@ -116,7 +116,7 @@ fn absolute(path: &Path) -> PathBuf {
 /// Returns a template's *project*: its directory, or for a copy below `.aws-sam`, the directory that holds that one.
 fn project(file: &Path) -> PathBuf {
     let file = absolute(file);
-    file.parent().into_iter().flatten().take_while(|part| *part != SAM_BUILD).collect()
+    file.parent().into_iter().flatten().take_while(|segment| *segment != SAM_BUILD).collect()
 }
 
 /// Returns whether a path can be recorded. A pipe or standard input identifies no project, and JSON holds only UTF-8.
@@ -136,7 +136,7 @@ impl StackFile {
         if file == self.file {
             return true;
         }
-        let either_is_built = file.iter().chain(&self.file).any(|part| part == SAM_BUILD);
+        let either_is_built = file.iter().chain(&self.file).any(|segment| segment == SAM_BUILD);
         either_is_built && file.file_stem() == self.file.file_stem() && project(&file) == project(&self.file)
     }
 

@@ -57,7 +57,7 @@ pub(crate) fn resembles_seed_file(text: &str) -> bool {
 
     let is_punctuation = |character: char| !character.is_alphanumeric();
     let starts_with_field =
-        |part: &str| is_field(part.split(':').next().unwrap_or_default().trim_matches(is_punctuation));
+        |segment: &str| is_field(segment.split(':').next().unwrap_or_default().trim_matches(is_punctuation));
     if first.trim_start_matches([' ', '\t', '-']).starts_with('{') {
         return lines.flat_map(|line| line.split(['{', ',', '['])).any(starts_with_field);
     }

@@ -55,9 +55,9 @@ fn check(files: &[Value], address: &str, expected: &[&str]) {
     let all = consumers(files);
     let own = all.iter().filter(|line| line.starts_with(&format!("{{address:{address},")));
     let text = String::from_iter(own.map(|line| format!("{line}\n")));
-    for part in expected {
-        let holds = part.strip_prefix('!').map_or(text.contains(part), |absent| !text.contains(absent));
-        assert!(holds, "{part} does not hold for {address} in:\n{}", all.join("\n"));
+    for excerpt in expected {
+        let holds = excerpt.strip_prefix('!').map_or(text.contains(excerpt), |absent| !text.contains(absent));
+        assert!(holds, "{excerpt} does not hold for {address} in:\n{}", all.join("\n"));
     }
 }
 

@@ -92,9 +92,9 @@ fn read_under(policy: &FirstUsePolicy, texts: &[String]) -> String {
 #[track_caller]
 fn check(texts: &[String], expected: &[&str]) {
     let text = read(texts);
-    for part in expected {
-        let holds = part.strip_prefix('!').map_or(text.contains(part), |absent| !text.contains(absent));
-        assert!(holds, "{part} does not hold for:\n{text}");
+    for excerpt in expected {
+        let holds = excerpt.strip_prefix('!').map_or(text.contains(excerpt), |absent| !text.contains(absent));
+        assert!(holds, "{excerpt} does not hold for:\n{text}");
     }
 
     if text.starts_with("  stack") {

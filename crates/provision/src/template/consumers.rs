@@ -101,8 +101,8 @@ fn evaluate(scope: Scope<'_>, node: &TemplateNode) -> Option<Property> {
     // A key may be in the known part of a text, or in a branch of a condition.
     let operands = node.children().filter_map(|operand| evaluate(scope, operand));
     let mut made_from = Vec::new();
-    for part in operands.chain(result.as_ref().and_then(convert_result)) {
-        collect_texts(part, &mut made_from);
+    for piece in operands.chain(result.as_ref().and_then(convert_result)) {
+        collect_texts(piece, &mut made_from);
     }
     Some(Property::Unknown(Unknown { made_from, is_complete: false }))
 }

@@ -231,7 +231,7 @@ fn collect(scope: Scope<'_>, node: &TemplateNode, text: &mut String) {
     let result = if is_function { scope.evaluate(node).ok() } else { None };
     for value in result.as_ref().unwrap_or(node).one_or_many() {
         match &value.value {
-            Value::Text(part) => text.push_str(part),
+            Value::Text(piece) => text.push_str(piece),
             Value::Unknown(problem) => text.extend(problem.missing.iter().map(|missing| missing.pattern.as_str())),
             _ => {}
         }

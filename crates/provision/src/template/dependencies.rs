@@ -261,8 +261,8 @@ impl<'a> References<'a> {
             Some(("Fn::ImportValue", [name])) => self.imports.extend(scope.text(name).ok()),
             // Each `${NAME}` is a reference, unless it is one of the function's variables or the literal `${!NAME}`.
             Some(("Fn::Sub", [text, variables @ ..])) => {
-                let parts = text.text().unwrap_or_default().split("${").skip(1);
-                for (name, _) in parts.filter_map(|part| part.split_once('}')) {
+                let pieces = text.text().unwrap_or_default().split("${").skip(1);
+                for (name, _) in pieces.filter_map(|piece| piece.split_once('}')) {
                     let is_variable = variables.iter().any(|map| map.find(&[name.trim()]).is_some());
                     if !name.starts_with('!') && !is_variable {
                         self.names.extend(logical_id(name));

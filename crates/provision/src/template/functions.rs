@@ -220,8 +220,8 @@ impl Scope<'_> {
                 let separator = separator.text()?;
                 let text = whole.text()?;
                 self.charge(at, text.matches(separator).count() * VALUE_BYTES)?;
-                // `with_text` passes `derived_from`, the mark of a value of a skipped resource, on to each part.
-                Ok(at.node(Value::List(text.split(separator).map(|part| whole.with_text(part)).collect())))
+                // `with_text` passes `derived_from`, the mark of a value of a skipped resource, on to each piece.
+                Ok(at.node(Value::List(text.split(separator).map(|piece| whole.with_text(piece)).collect())))
             }
             ("Fn::Select", [index, items]) => {
                 // If the index is unknown, any of the items may be needed.

@@ -1,6 +1,6 @@
-//! Builds a text from parts, for a CloudFormation template's `Fn::Join`, `Fn::Sub` and `{{resolve:...}}`.
+//! Builds a text from pieces, for a CloudFormation template's `Fn::Join`, `Fn::Sub` and `{{resolve:...}}`.
 //!
-//! A part may be *missing*, as is a parameter without a default. The text is then *unknown*, but its start may still
+//! A piece may be *missing*, as is a parameter without a default. The text is then *unknown*, but its start may still
 //! matter: `!Sub 'arn:aws:s3:::${Bucket}'` cannot be a key's ARN, whatever `Bucket` is. All three forms therefore end
 //! in [`Scope::join`], which keeps that start, and lists the *needs*: the values that the user would have to supply.
 
@@ -60,7 +60,7 @@ impl Scope<'_> {
     /// Returns a need for each `{{resolve:...}}` in a pattern that the user has not supplied.
     fn needs_of_dynamic_references(self, pattern: &str, at: &Position) -> Needs {
         let mut needs = Needs::default();
-        // Take the last `}}`, because a reference may end with an unknown part, as in `{{resolve:ssm:${Path}}}`.
+        // Take the last `}}`, because a reference may end with an unknown piece, as in `{{resolve:ssm:${Path}}}`.
         for (reference, _) in pattern.split("{{resolve:").skip(1).filter_map(|rest| rest.rsplit_once("}}")) {
             if self.supplied(reference).is_none() {
                 needs.add(&at.missing(reference, DYNAMIC_REFERENCE));
@@ -73,7 +73,7 @@ impl Scope<'_> {
     pub(super) fn substitute(self, template: &TemplateNode, variables: &Map) -> Result<TemplateNode> {
         let at = &template.at;
         let mut rest = template.text()?;
-        let mut parts = Vec::new();
+        let mut pieces = Vec::new();
         while let Some((before, after)) = rest.split_once("${") {
             let (name, after) = after.split_once('}').ok_or_else(|| at.problem("a `${` has no `}`"))?;
             let value = match (name.strip_prefix('!'), variables.get(name.trim())) {
@@ -81,14 +81,14 @@ impl Scope<'_> {
                 (None, Some(variable)) => self.evaluate(variable)?,
                 (None, None) => self.evaluate(&at.map([("Ref", at.text(name.trim()))]))?,
             };
-            parts.extend([at.text(before), value]);
+            pieces.extend([at.text(before), value]);
             rest = after;
         }
-        parts.push(at.text(rest));
+        pieces.push(at.text(rest));
 
         // A variable that is `AWS::NoValue` contributes nothing.
-        parts.retain(|part| !part.is_null());
-        self.join("", &at.node(Value::List(parts)))
+        pieces.retain(|piece| !piece.is_null());
+        self.join("", &at.node(Value::List(pieces)))
     }
 
     /// Replaces each `{{resolve:...}}` in a text with its value. If one is missing, the text becomes unknown.
@@ -99,7 +99,7 @@ impl Scope<'_> {
 
         let at = &node.at;
         let mut rest = text.as_str();
-        let mut parts = Vec::new();
+        let mut pieces = Vec::new();
         while let Some((before, after)) = rest.split_once("{{resolve:")
             && let Some((name, after)) = after.split_once("}}")
         {
@@ -110,15 +110,15 @@ impl Scope<'_> {
             let bytes = value.text().map_or_else(|problem| problem.bytes(), str::len);
             self.charge(at, VALUE_BYTES + bytes)?;
             // `with_text` keeps the mark of a derived text, which `join` passes on to the result.
-            parts.extend([node.with_text(before), value]);
+            pieces.extend([node.with_text(before), value]);
             rest = after;
         }
 
-        let has_no_reference = parts.is_empty();
+        let has_no_reference = pieces.is_empty();
         if has_no_reference {
             return Ok(node);
         }
-        parts.push(at.text(rest));
-        self.join("", &at.node(Value::List(parts)))
+        pieces.push(at.text(rest));
+        self.join("", &at.node(Value::List(pieces)))
     }
 }

@@ -88,7 +88,7 @@ fn needs_of<'a>(scope: Scope<'a>, resource: &'a Resource, defined_policies: &BTr
         }
         for node in value.one_or_many() {
             if let Ok(arn) = node.text()
-                && PolicyArn::parse(arn).is_some_and(|parts| parts.account == Some(scope.stack.target.account))
+                && PolicyArn::parse(arn).is_some_and(|policy| policy.account == Some(scope.stack.target.account))
                 && !defined_policies.contains(arn)
                 && scope.supplied(arn).is_none()
             {
@@ -147,7 +147,7 @@ fn mark_mentions(scope: Scope<'_>, node: &TemplateNode) {
     // The ARN of a managed policy is itself a name, under which the user may supply the policy's document.
     if is_reference
         && let Ok(text) = scope.text(node)
-        && PolicyArn::parse(&text).is_some_and(|parts| parts.account.is_some())
+        && PolicyArn::parse(&text).is_some_and(|policy| policy.account.is_some())
     {
         scope.mark_used(&text);
     }

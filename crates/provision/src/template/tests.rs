@@ -53,8 +53,8 @@ fn describe(path: &Path, text: Option<&str>, parameters: &[&str]) -> String {
 #[track_caller]
 fn check(template: &str, parameters: &[&str], expected: &[&str]) {
     let text = describe(Path::new("app.yaml"), Some(template), parameters);
-    for part in expected {
-        assert!(text.contains(part), "{part} is not in:\n{text}");
+    for excerpt in expected {
+        assert!(text.contains(excerpt), "{excerpt} is not in:\n{text}");
     }
 }
 

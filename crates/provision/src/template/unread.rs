@@ -80,9 +80,9 @@ fn ref_to_other_service(scope: Scope<'_>, item: &TemplateNode) -> Option<String>
 fn with_wildcards(missing: &Missing) -> PropertyValue {
     // The prefix can say more than the pattern's start, as for the ARN of a skipped resource.
     let mut text = missing.prefix.clone();
-    for part in missing.pattern.split("${").skip(1) {
+    for piece in missing.pattern.split("${").skip(1) {
         text.push('*');
-        text.push_str(part.split_once('}').map_or("", |(_, known)| known));
+        text.push_str(piece.split_once('}').map_or("", |(_, known)| known));
     }
     PropertyValue::Partial(text)
 }

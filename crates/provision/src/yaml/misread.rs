@@ -50,8 +50,8 @@ fn in_yaml(text: &str) -> Option<(usize, String)> {
 
     // A lookalike matters at either end of a value, and after the `-` of an item or the `:` of a field.
     let is_misread = |value: &str| {
-        let mut parts = value.trim_start_matches('-').split(':');
-        value.ends_with(is_unusual_space) || parts.any(|part| part.starts_with(is_lookalike))
+        let mut segments = value.trim_start_matches('-').split(':');
+        value.ends_with(is_unusual_space) || segments.any(|segment| segment.starts_with(is_lookalike))
     };
     let (_, span) = Parser::new_from_str(text).map_while(Result::ok).find(
         |(event, _)| matches!(event, Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if is_misread(value)),

@@ -92,7 +92,7 @@ fn a_file_of_the_first_level_loads() {
         json!({ "is_plan": true, "instances": instances, "consumers": consumers, "commands": ["c"], "actions": ["a"] });
 
     let text = read(&[json!({ "keyrum_reduced": 1, "terraform": plan }).to_string()]);
-    for part in [
+    for excerpt in [
         "[alias/a]",
         "key:{named:arn:aws:kms:",
         "digest:ab",
@@ -100,6 +100,6 @@ fn a_file_of_the_first_level_loads() {
         "c: its provisioner",
         "a: the plan invokes",
     ] {
-        assert!(text.contains(part), "{part} is not in:\n{text}");
+        assert!(text.contains(excerpt), "{excerpt} is not in:\n{text}");
     }
 }
