@@ -295,7 +295,7 @@ fn new_key(line: &mut Line<'_>) -> command::SeedKey {
         description: String::new(),
         policy: None,
         tags: Vec::new(),
-        materials: Vec::from_iter((origin != Origin::External).then(material)),
+        materials: if origin == Origin::External { Vec::new() } else { vec![material()] },
         rotation: None,
     }
 }
