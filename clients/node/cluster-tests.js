@@ -63,7 +63,7 @@ class ClusterTests {
   /** @param {string} endpoint The endpoint of the cluster, which has just started. */
   async open(endpoint) {
     this.#endpoint = endpoint;
-    // To the explorer, a program without a fixture is a plain command.
+    // To the explorer, a program without a fixture reports no tests.
     if (this.hasFixture || this.#host.isExplored()) return;
     this.#lifetime = await OpenTest.begin(endpoint, '', 'current');
     if (unfinished.size === 0) process.once('beforeExit', concludeUnfinished);

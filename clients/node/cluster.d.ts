@@ -1,17 +1,17 @@
 export { Cluster };
-export { fixtureParts };
+export { fixtureInternals };
 import { ClusterTests } from './cluster-tests.js';
 import { Roles, sessionVariables } from './roles.js';
 import type { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js';
 import type { FailoverOptions, Session, Workload } from './index.js';
 /**
- * The private parts of each cluster that its fixture drives.
+ * The internals of each cluster that its fixture drives.
  * @type {WeakMap<Cluster, {
  *   roles: Roles, tests: ClusterTests, forgetState: () => Promise<void>,
  *   printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>
  * }>}
  */
-declare const fixtureParts: WeakMap<Cluster, {
+declare const fixtureInternals: WeakMap<Cluster, {
     roles: Roles;
     tests: ClusterTests;
     forgetState: () => Promise<void>;

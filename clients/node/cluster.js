@@ -47,13 +47,13 @@ const OPTIONS = [
 const WITHOUT_CALLBACK = ['advance', 'heal', 'reset', 'restart', 'restore', 'resume', 'settle', 'snapshot', 'step'];
 
 /**
- * The private parts of each cluster that its fixture drives.
+ * The internals of each cluster that its fixture drives.
  * @type {WeakMap<Cluster, {
  *   roles: Roles, tests: ClusterTests, forgetState: () => Promise<void>,
  *   printEnvironment: (env: NodeJS.ProcessEnv) => Promise<string>
  * }>}
  */
-const fixtureParts = new WeakMap();
+const fixtureInternals = new WeakMap();
 
 /**
  * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed. Ctrl-C
@@ -103,7 +103,7 @@ class Cluster {
       describeProcess: () => this.#describeProcess(),
     };
     this.#tests = new ClusterTests(host, options.strict);
-    fixtureParts.set(this, {
+    fixtureInternals.set(this, {
       roles: this.#roles,
       tests: this.#tests,
       forgetState: () => this.#forgetState(),
@@ -983,4 +983,4 @@ function camelCase(object) {
 }
 
 exports.Cluster = Cluster;
-exports.fixtureParts = fixtureParts;
+exports.fixtureInternals = fixtureInternals;

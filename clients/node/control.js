@@ -75,7 +75,7 @@ function send(url, options, body) {
     const outgoing = transport.request(url, { ...options, agent: false }, (response) => {
       let text = '';
       response.setEncoding('utf8');
-      response.on('data', (part) => (text += part));
+      response.on('data', (chunk) => (text += chunk));
       response.on('end', () => resolve({ status: response.statusCode, text }));
       response.on('error', fail);
     });

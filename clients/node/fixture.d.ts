@@ -4,7 +4,7 @@ declare const _exports: {
     guardFile: (hasEnded?: () => boolean) => void;
 };
 export = _exports;
-import { Cluster, fixtureParts } from './cluster.js';
+import { Cluster, fixtureInternals } from './cluster.js';
 import type { TestInfo } from './running-test.js';
 export type Hook = (context?: any) => Promise<void>;
 export type Hooks = Record<'beforeAll' | 'beforeEach' | 'afterAll', (hook: Hook, timeout: number) => void> & {

@@ -1,7 +1,7 @@
 /** The part of `useCluster` that all test frameworks share. */
 'use strict';
 
-const { Cluster, fixtureParts } = require('./cluster.js');
+const { Cluster, fixtureInternals } = require('./cluster.js');
 const { blockEnvironment, overrideIdentity, restoreEnvironment, setEnvironment } = require('./environment.js');
 const { KeyrumError } = require('./errors.js');
 const { hasUpstream, startsWithUnseededKeys, withOwnAuditDirectory } = require('./flags.js');
@@ -83,16 +83,17 @@ class TestCluster {
     this.#skipsReset = startsWithUnseededKeys(flags) && !isExplored;
 
     this.cluster = new Cluster({ ...others, flags: withOwnAuditDirectory(flags) });
-    this.parts = /** @type {NonNullable<ReturnType<typeof fixtureParts.get>>} */ (fixtureParts.get(this.cluster));
-    this.parts.tests.hasFixture = true;
-    this.parts.tests.keepsFaults = reset === 'never';
-    this.#foreign = new ForeignIdentity(this.parts.printEnvironment);
+    const internals = fixtureInternals.get(this.cluster);
+    this.internals = /** @type {NonNullable<ReturnType<typeof fixtureInternals.get>>} */ (internals);
+    this.internals.tests.hasFixture = true;
+    this.internals.tests.keepsFaults = reset === 'never';
+    this.#foreign = new ForeignIdentity(this.internals.printEnvironment);
   }
 
   /** Starts the cluster unless it is running, and points clients at it. Until then, they point at a dead address. */
   async start() {
     const { cluster } = this;
-    const { roles } = this.parts;
+    const { roles } = this.internals;
     setGuard(this.#environment);
     // node:test runs a top-level hook at once, and the rest of the test file must still see its own environment.
     if (this.#environment && !cluster.isRunning) Promise.resolve().then(() => blockEnvironment(cluster, this.#forwards));
@@ -111,7 +112,7 @@ class TestCluster {
     setEnvironment(this.cluster, this.#forwards);
     // A role replaces whatever the environment selects.
     const changes = this.#foreign.changes();
-    overrideIdentity(await (this.parts.roles.isActive ? changes.catch(() => ({})) : changes));
+    overrideIdentity(await (this.internals.roles.isActive ? changes.catch(() => ({})) : changes));
   }
 
   async setUp() {
@@ -127,7 +128,7 @@ class TestCluster {
    */
   async begin(info, isConcurrent) {
     const { cluster } = this;
-    const { tests, forgetState } = this.parts;
+    const { tests, forgetState } = this.internals;
     if (!isConcurrent) await tests.endAbandoned();
     // A test may have stopped the cluster or changed the environment.
     await this.start();
@@ -151,7 +152,7 @@ class TestCluster {
   }
 
   async tearDown() {
-    this.parts.roles.withdraw();
+    this.internals.roles.withdraw();
     restoreEnvironment(this.cluster);
     setGuard(hasGuardedFixture);
     await this.cluster.stop();
@@ -174,7 +175,7 @@ class TestCluster {
  */
 function fixture(options, hooks, classify = () => 'alone', describe = () => ({ name: '', errors: () => [] })) {
   const own = new TestCluster(options ?? {});
-  const { roles, tests } = own.parts;
+  const { roles, tests } = own.internals;
   const timeout = Math.min((options?.startLimit ?? START_LIMIT) + HOOK_MARGIN, TIMEOUT_MAX);
 
   hooks.beforeAll(async () => {

@@ -343,7 +343,7 @@ export type Decision = {
     roleFromUrl?: boolean | undefined;
     denial: Denial | null;
     /**
-     * The record as lines of text.
+     * The decision as lines of text.
      */
     summary: string[];
 };

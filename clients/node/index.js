@@ -152,7 +152,7 @@ const { findProgram } = require('./program.js');
  * @property {boolean} lag Whether the call saw the old state of a lag.
  * @property {boolean} [roleFromUrl] Present if the URL of a selected role has replaced the root user.
  * @property {Denial | null} denial
- * @property {string[]} summary The record as lines of text.
+ * @property {string[]} summary The decision as lines of text.
  */
 
 /**
