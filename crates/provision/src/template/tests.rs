@@ -483,6 +483,19 @@ Resources:
     check(&importing, &["Key=def"], &[":role/app-FlowRole-", "key/def"]);
 }
 
+/// Catches a supplied ARN that takes the place of the role that Keyrum loads, so that policies name another role.
+#[test]
+fn the_arn_of_a_generated_role_cannot_be_supplied() {
+    for kind in ["Function", "StateMachine"] {
+        let template = format!(
+            "Transform: AWS::Serverless-2016-10-31
+Resources: {{Flow: {{Type: AWS::Serverless::{kind}}}}}
+Outputs: {{Role: {{Value: !GetAtt FlowRole.Arn}}}}"
+        );
+        check(&template, &["FlowRole.Arn=arn:aws:iam::111122223333:role/flow"], &["FlowRole.Arn is not a parameter"]);
+    }
+}
+
 /// Catches a size limit that applies to each nested template separately.
 #[test]
 fn files_share_one_budget() {
