@@ -52,17 +52,14 @@ impl Experiment {
             self.check_results.iter().filter(|result| status != Status::Passed && self.status_of(result) == status);
         let reasons = worst_results.flat_map(|result| self.reasons(result));
         // A failure in a Region beyond the fault model proves no bug, so it makes the run only inconclusive.
-        match self
-            .beyond_fault_model
-            .as_ref()
-            .filter(|_| status == Status::Failed && self.failures_are_beyond_fault_model())
+        if status == Status::Failed
+            && let Some(reason) = &self.beyond_fault_model
+            && self.failures_are_beyond_fault_model()
         {
-            Some(reason) => Conclusion {
-                status: Status::Inconclusive,
-                reasons: [Finding::new("fault-model", reason)].into_iter().chain(reasons).collect(),
-            },
-            None => Conclusion { status, reasons: reasons.collect() },
+            let reasons = [Finding::new("fault-model", reason)].into_iter().chain(reasons).collect();
+            return Conclusion { status: Status::Inconclusive, reasons };
         }
+        Conclusion { status, reasons: reasons.collect() }
     }
 
     /// Returns the status that one check's result gives the run, taking the scenario's expected verdict into account.

@@ -14,10 +14,10 @@ pub(super) fn sentence(
 ) -> String {
     let call = &experiment.calls[offender];
     let others = calls.iter().filter(|number| **number != offender).map(|number| &experiment.calls[*number]);
-    let earlier = others.filter(|other| other.outcome.is_definite() && other.end_us < Some(call.start_us));
+    let earlier = others.filter(|other| other.latest_effect_us() < call.start_us);
     // Missing an earlier call explains only a value that was once valid.
     let is_stale = mismatch.is_none_or(|mismatch| mismatch.is_stale);
-    let latest = earlier.max_by_key(|other| other.end_us).filter(|_| is_stale);
+    let latest = if is_stale { earlier.max_by_key(|other| other.latest_effect_us()) } else { None };
 
     let end = |call: &Call| call.end_us.unwrap_or(call.start_us);
     // Show as many digits as it takes to tell the two times apart.

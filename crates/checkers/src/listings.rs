@@ -279,13 +279,13 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
         }));
 
         // The listing either waits for its next page or is complete.
-        match string_field(response, "NextMarker").filter(|_| response["Truncated"] == true) {
-            Some(next) => {
+        match string_field(response, "NextMarker") {
+            Some(next) if response["Truncated"] == true => {
                 let next_page = (call.client, call.region.clone(), next.to_owned());
                 in_progress.insert(next_page, listing);
             }
-            None if is_complete_list(call, response) || listing.pages.len() > 1 => completed.push(listing),
-            None => {}
+            _ if is_complete_list(call, response) || listing.pages.len() > 1 => completed.push(listing),
+            _ => {}
         }
     }
     completed
@@ -305,5 +305,5 @@ fn has_filter(list: &List, call: &Call) -> bool {
 /// Returns whether the latest page of a listing ended before the call `next` started.
 fn ended_before(calls: &[Call], listing: &Listing, next: &Call) -> bool {
     let last = listing.pages.last().expect("a listing has at least one page");
-    calls[*last].end_us.is_some_and(|end| end < next.start_us)
+    calls[*last].ended_before(next.start_us)
 }

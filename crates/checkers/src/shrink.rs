@@ -60,7 +60,7 @@ pub(super) fn minimal_counterexample(spec: &Spec, history: &[SearchEntry]) -> Co
     if shrinker.source_write.is_none() {
         // The offender observed a state that no write had yet begun to produce. Include the later write that produces
         // it, if there is one.
-        let later = history.iter().filter(|entry| Some(entry.start) > violation_us);
+        let later = history.iter().filter(|entry| violation_us.is_none_or(|violation_us| entry.start > violation_us));
         let with_later: Vec<SearchEntry> = truncated.iter().chain(later).cloned().collect();
         let later_source = find_source_write(spec, &with_later, &shrinker.offenders);
         subset.extend(with_later.into_iter().filter(|entry| Some(entry.call) == later_source));

@@ -26,8 +26,8 @@ use crate::{History, ResultBuilder};
 struct PolicyWrite<'e> {
     call: usize,
     start_us: u64,
-    /// When the call was acknowledged, or `None` if its outcome is unknown.
-    end_us: Option<u64>,
+    /// When the call was acknowledged, or `u64::MAX` if its outcome is unknown.
+    latest_effect_us: u64,
     policy: &'e str,
 }
 
@@ -93,9 +93,11 @@ pub(crate) fn check(history: &History<'_>) -> ResultBuilder {
         let strong = || ops.iter().filter(|op| !op.is_weak);
         let has_denial =
             matches!(object.id, ObjectId::Key(_, Property::Grant(_))) && strong().any(|op| is_denial(&calls[op.call]));
+        if !has_denial {
+            return Vec::new();
+        }
         strong()
             .filter(|op| !op.effect.is_read_only() || is_denial(&calls[op.call]))
-            .filter(|_| has_denial)
             .map(|op| real_time_entry(op, calls))
             .collect()
     });
@@ -145,15 +147,28 @@ pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorizatio
             Some(if was_allowed { request.judge_success(key) } else { request.judge_denial(key) })
         };
 
-        let source = history.index.source_key(call).filter(|_| call.is(Operation::ReEncrypt));
-        let uses = [history.index.key_of(call).zip(action_on_key(call)), source.zip(Some("ReEncryptFrom"))];
-        // Key policies are not enforced before `policies_from_us`.
-        let uses = uses.into_iter().flatten().filter(|_| call.start_us >= history.policies_from_us);
-        let worst = uses.filter_map(judge).max();
-        let unjudged = (!was_allowed).then_some(Authorization::Unchecked);
-        authorizations.extend(worst.or(unjudged).map(|authorization| (number, authorization)));
+        if let Some(worst) = enforced_uses(history, call).into_iter().filter_map(judge).max() {
+            authorizations.insert(number, worst);
+        } else if !was_allowed {
+            authorizations.insert(number, Authorization::Unchecked);
+        }
     }
     authorizations
+}
+
+/// Returns the ID of each key whose policy was enforced for a call, with the action that the call needed on that key.
+fn enforced_uses(history: &History<'_>, call: &Call) -> Vec<(String, &'static str)> {
+    if call.start_us < history.policies_from_us {
+        return Vec::new();
+    }
+
+    let mut uses = Vec::from_iter(history.index.key_of(call).zip(action_on_key(call)));
+    if call.is(Operation::ReEncrypt)
+        && let Some(source) = history.index.source_key(call)
+    {
+        uses.push((source, "ReEncryptFrom"));
+    }
+    uses
 }
 
 /// A policy that may have been active during a call.
@@ -261,7 +276,7 @@ impl Request<'_> {
 
     /// Returns whether the key existed and its policy allowed the call throughout, although the error says otherwise.
     fn had_permission(&self, key: &KeyPermissions<'_>) -> bool {
-        let shown_us = key.policies.iter().filter_map(|write| write.end_us);
+        let shown_us = key.policies.iter().map(|write| write.latest_effect_us);
         let mut shown_us = shown_us.chain(key.created_us);
         let existed = !key.may_be_deleted && shown_us.any(|at_us| at_us < self.call.start_us);
         // Another account can make the calls that a grant can allow, and few others.
@@ -279,12 +294,11 @@ impl<'e> KeyPermissions<'e> {
     /// Records what a call that may have been applied reveals about the key.
     fn record(&mut self, number: usize, call: &'e Call) {
         let response = call.outcome.response().unwrap_or(&Value::Null);
-        let end_us = call.end_us.filter(|_| call.outcome.is_definite());
         let policy = string_field(&call.input, "Policy");
 
         match call.kms_operation() {
             Some(Operation::CreateKey) => {
-                self.created_us = end_us;
+                self.created_us = call.definite_end_us();
                 let default = || key_policy::default_policy(call.account());
                 self.initial_policy = Some(policy.map_or_else(default, str::to_owned));
             }
@@ -293,7 +307,7 @@ impl<'e> KeyPermissions<'e> {
                 self.policies.extend(policy.map(|policy| PolicyWrite {
                     call: number,
                     start_us: call.start_us,
-                    end_us,
+                    latest_effect_us: call.latest_effect_us(),
                     policy,
                 }));
             }
@@ -323,8 +337,8 @@ impl<'e> KeyPermissions<'e> {
         let grants = self.grants.values();
         let revocations =
             grants.filter(|grant| grant.creations.iter().any(may_allow)).flat_map(|grant| &grant.revocations);
-        let earlier = revocations.filter(|(_, call)| call.end_us < Some(request.call.start_us));
-        earlier.max_by_key(|(_, call)| call.end_us).map(|(number, _)| *number)
+        let earlier = revocations.filter(|(_, call)| call.ended_before(request.call.start_us));
+        earlier.max_by_key(|(_, call)| call.latest_effect_us()).map(|(number, _)| *number)
     }
 
     /// Returns the best match of the grants that the history created, and that may have existed during a request.
@@ -333,30 +347,35 @@ impl<'e> KeyPermissions<'e> {
             grant.creations.iter().filter(|creation| {
                 // A named grant can be created again after its revocation.
                 let undoes = |(_, revocation): &(usize, &Call)| {
-                    revocation.end_us < Some(request.call.start_us)
-                        && (grant.creations.len() == 1 || creation.end_us < Some(revocation.start_us))
+                    revocation.ended_before(request.call.start_us)
+                        && (grant.creations.len() == 1 || creation.ended_before(revocation.start_us))
                 };
                 !grant.revocations.iter().any(undoes)
             })
         });
         let creations = surviving.chain(&self.unidentified_grants);
-        let begun = creations.filter(|creation| Some(creation.start_us) <= request.call.end_us);
+        let begun = creations.filter(|creation| !request.call.ended_before(creation.start_us));
         begun.map(|creation| request.match_grant(creation)).max().unwrap_or(Match::No)
     }
 
     /// Returns the policies that may have been active during a call, each with the number of the call that set it. A
     /// policy is `None` if it is unknown.
     fn possibly_active_policies(&self, call: &Call) -> Vec<(Option<&str>, Option<usize>)> {
-        let is_earlier = |write: &&PolicyWrite<'_>| write.end_us.is_some_and(|end| end < call.start_us);
-        // A policy was certainly replaced if its call ended before this time.
-        let earlier = self.policies.iter().filter(is_earlier);
+        // The last write that was acknowledged before the call has replaced every policy that took effect before it began.
+        let earlier = self.policies.iter().filter(|write| write.latest_effect_us < call.start_us);
         let replaced_us = earlier.map(|write| write.start_us).max();
-        let active = self.policies.iter().filter(|write| {
-            Some(write.start_us) <= call.end_us && (write.end_us.is_none() || write.end_us >= replaced_us)
-        });
-        let initial = (replaced_us.is_none()).then_some((self.initial_policy.as_deref(), None));
-        let active = active.map(|write| (Some(write.policy), Some(write.call)));
-        active.chain(initial).collect()
+
+        let mut active = Vec::new();
+        for write in &self.policies {
+            let is_replaced = replaced_us.is_some_and(|replaced_us| write.latest_effect_us < replaced_us);
+            if !is_replaced && !call.ended_before(write.start_us) {
+                active.push((Some(write.policy), Some(write.call)));
+            }
+        }
+        if replaced_us.is_none() {
+            active.push((self.initial_policy.as_deref(), None));
+        }
+        active
     }
 }
 

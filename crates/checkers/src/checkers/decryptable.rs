@@ -21,6 +21,9 @@ use crate::model::call_fields::{key_in, key_of, string_field};
 use crate::model::is_weak;
 use crate::{History, ResultBuilder};
 
+/// The algorithm of a request that names none.
+const DEFAULT_ALGORITHM: &str = "SYMMETRIC_DEFAULT";
+
 /// A part of the message with which KMS reports that an external key store cannot decrypt a ciphertext.
 const CORRUPTED_IN_KEY_STORE: &str = "the specified ciphertext or encryption context is corrupted";
 
@@ -168,23 +171,31 @@ fn ciphertexts(experiment: &Experiment) -> BTreeMap<&str, Ciphertext<'_>> {
             continue;
         };
 
-        // The plaintext, if the call shows it, and the names of two request fields. A data key's request has no
-        // algorithm field.
-        let (plaintext, algorithm_field, context_field) = match call.kms_operation() {
-            Some(Operation::Encrypt) => (call.input.get("Plaintext"), "EncryptionAlgorithm", "EncryptionContext"),
-            Some(Operation::GenerateDataKey) => (response.get("Plaintext"), "", "EncryptionContext"),
-            Some(Operation::GenerateDataKeyWithoutPlaintext) => (None, "", "EncryptionContext"),
-            Some(Operation::GenerateDataKeyPair | Operation::GenerateDataKeyPairWithoutPlaintext) => (
-                response.get("PrivateKeyPlaintext").filter(|_| call.input["Recipient"].is_null()),
-                "",
-                "EncryptionContext",
-            ),
+        // The plaintext, if the call shows it.
+        let plaintext = match call.kms_operation() {
+            Some(Operation::Encrypt) => call.input.get("Plaintext"),
+            Some(Operation::GenerateDataKey) => response.get("Plaintext"),
+            Some(Operation::GenerateDataKeyWithoutPlaintext) => None,
+            Some(Operation::GenerateDataKeyPair | Operation::GenerateDataKeyPairWithoutPlaintext) => {
+                if call.input["Recipient"].is_null() {
+                    response.get("PrivateKeyPlaintext")
+                } else {
+                    None
+                }
+            }
             Some(Operation::ReEncrypt) => {
                 let source = string_field(&call.input, "CiphertextBlob").and_then(|blob| known.get(blob));
-                let plaintext = source.and_then(|source| source.plaintext);
-                (plaintext, "DestinationEncryptionAlgorithm", "DestinationEncryptionContext")
+                source.and_then(|source| source.plaintext)
             }
             _ => continue,
+        };
+        // A data key's request has no algorithm.
+        let (algorithm, context_field) = match call.kms_operation() {
+            Some(Operation::Encrypt) => (algorithm_of(&call.input, "EncryptionAlgorithm"), "EncryptionContext"),
+            Some(Operation::ReEncrypt) => {
+                (algorithm_of(&call.input, "DestinationEncryptionAlgorithm"), "DestinationEncryptionContext")
+            }
+            _ => (DEFAULT_ALGORITHM, "EncryptionContext"),
         };
         let blob = string_field(response, "CiphertextBlob").or(string_field(response, "PrivateKeyCiphertextBlob"));
         let (Some(blob), Some(key)) = (blob, key_of(call)) else {
@@ -200,7 +211,7 @@ fn ciphertexts(experiment: &Experiment) -> BTreeMap<&str, Ciphertext<'_>> {
                 key,
                 plaintext,
                 context: &call.input[context_field],
-                algorithm: algorithm_of(&call.input, algorithm_field),
+                algorithm,
             },
         );
     }
@@ -208,7 +219,7 @@ fn ciphertexts(experiment: &Experiment) -> BTreeMap<&str, Ciphertext<'_>> {
 }
 
 fn algorithm_of<'v>(input: &'v Value, field: &str) -> &'v str {
-    string_field(input, field).unwrap_or("SYMMETRIC_DEFAULT")
+    string_field(input, field).unwrap_or(DEFAULT_ALGORITHM)
 }
 
 fn same_context(one: &Value, other: &Value) -> bool {

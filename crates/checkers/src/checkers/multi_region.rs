@@ -30,11 +30,6 @@ fn calls_by_key<'e>(experiment: &'e Experiment, operations: &[Operation]) -> BTr
     keys
 }
 
-/// Returns the time after which a call can no longer take effect, or `u64::MAX` if its outcome is not definite.
-fn end_us(call: &Call) -> u64 {
-    call.end_us.filter(|_| call.outcome.is_definite()).unwrap_or(u64::MAX)
-}
-
 /// Checks `moves-complete`: after an acknowledged UpdatePrimaryRegion, the named Region becomes the primary before the
 /// key is moved from any other Region, and at the latest when the cluster has recovered.
 pub(crate) fn check_moves_complete(experiment: &History<'_>) -> ResultBuilder {
@@ -52,7 +47,7 @@ pub(crate) fn check_moves_complete(experiment: &History<'_>) -> ResultBuilder {
             // The deadline is the next move that does not involve the target Region. Without such a move, the check
             // needs observations from a cluster that has recovered.
             let next_move = acknowledged().find(|(_, next_move)| {
-                next_move.start_us > end_us(call)
+                next_move.start_us > call.latest_effect_us()
                     && next_move.region != target_region
                     && target_of(next_move) != target_region
             });
@@ -61,7 +56,7 @@ pub(crate) fn check_moves_complete(experiment: &History<'_>) -> ResultBuilder {
             }
 
             builder.checked(1);
-            let until_us = next_move.map_or(u64::MAX, |(_, next_move)| end_us(next_move));
+            let until_us = next_move.map_or(u64::MAX, |(_, next_move)| next_move.latest_effect_us());
             let was_seen = observations.iter().any(|observation| {
                 observation.primary
                     && observation.region == target_region
@@ -70,7 +65,7 @@ pub(crate) fn check_moves_complete(experiment: &History<'_>) -> ResultBuilder {
             // Real processes are polled, so a short time as the primary may be visible only as a later move away from
             // that Region.
             let moved_on = moves.iter().any(|(_, other)| {
-                other.region == target_region && end_us(other) > call.start_us && other.start_us < until_us
+                other.region == target_region && other.latest_effect_us() > call.start_us && other.start_us < until_us
             });
             // The target's last observation also suffices if it shows a primary or a deleted key, except in a
             // simulation with a later move.
@@ -154,7 +149,8 @@ fn check_rotation_status(builder: &mut ResultBuilder, key: &str, changes: &[(usi
     let Some(((write, call), earlier)) = changes.split_last() else {
         return;
     };
-    let is_last = earlier.iter().all(|(_, other)| end_us(other) < call.start_us) && call.outcome.is_definite();
+    let is_last =
+        earlier.iter().all(|(_, other)| other.latest_effect_us() < call.start_us) && call.outcome.is_definite();
     if is_last && let Some((read, status)) = first_reads.get(&Some(Operation::GetKeyRotationStatus)) {
         let days = call.input["RotationPeriodInDays"].as_u64();
         let is_on = call.is(Operation::EnableKeyRotation);
@@ -226,7 +222,10 @@ pub(crate) fn check_channels(experiment: &History<'_>) -> ResultBuilder {
 
         // A run with final reads has waited for all messages, so a complete log (one that begins at index 1) must have
         // applied the last message of each sender.
-        for sender in experiment.logs.iter().filter(|_| log.begins <= 1 && experiment.final_reads_from_us.is_some()) {
+        if log.begins > 1 || experiment.final_reads_from_us.is_none() {
+            continue;
+        }
+        for sender in &experiment.logs {
             let sent = sender
                 .steps
                 .iter()

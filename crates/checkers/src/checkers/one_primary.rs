@@ -60,14 +60,15 @@ pub(crate) fn check(experiment: &History<'_>) -> ResultBuilder {
 
     // On real processes, only two primaries that remain at the end are a violation.
     if !experiment.simulated {
-        let remaining_conflicts = primaries.iter().filter(|(_, regions)| regions.len() > 1);
-        for (key, regions) in remaining_conflicts.filter(|_| experiment.healed_at_us.is_some()) {
-            transient_conflicts.remove(*key);
-            let message = format_args!(
-                "multi-Region key {key} has primaries in {} after the cluster recovered",
-                join_regions(regions)
-            );
-            builder.report_violation(message, Vec::new());
+        if experiment.healed_at_us.is_some() {
+            for (key, regions) in primaries.iter().filter(|(_, regions)| regions.len() > 1) {
+                transient_conflicts.remove(*key);
+                let message = format_args!(
+                    "multi-Region key {key} has primaries in {} after the cluster recovered",
+                    join_regions(regions)
+                );
+                builder.report_violation(message, Vec::new());
+            }
         }
         if !transient_conflicts.is_empty() {
             let keys: Vec<_> = transient_conflicts.into_iter().collect();

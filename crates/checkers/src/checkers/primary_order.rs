@@ -50,7 +50,7 @@ fn find_regression(
     calls: &[Call],
     is_checked: impl Fn(&ObjectOp) -> bool,
 ) -> Option<(Sighting, Sighting)> {
-    let end_us = |call: usize| calls[call].end_us.filter(|_| calls[call].outcome.is_definite()).unwrap_or(u64::MAX);
+    let end_us = |call: usize| calls[call].latest_effect_us();
     let mut writes = BTreeMap::<ObjectState, Vec<usize>>::new();
     for op in &object.ops {
         if let Effect::Access(_, Some(value)) = op.effect {

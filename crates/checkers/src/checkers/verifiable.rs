@@ -54,7 +54,11 @@ fn calls_with_material(experiment: &Experiment) -> Vec<(usize, &Call, Material<'
 /// result, the argument, and the result.
 fn function_value(call: &Call) -> Option<(&'static str, &str, &str)> {
     // The result for an enclave is encrypted with a random key.
-    let response = call.outcome.response().filter(|_| call.input["Recipient"].is_null())?;
+    if !call.input["Recipient"].is_null() {
+        return None;
+    }
+
+    let response = call.outcome.response()?;
     let (member, argument) = match call.kms_operation()? {
         GetPublicKey => ("PublicKey", ""),
         GenerateMac => ("Mac", string_field(&call.input, "Message")?),
@@ -131,9 +135,11 @@ fn check_verifications(calls: &[(usize, &Call, Material<'_>)], builder: &mut Res
 fn check_random_values(experiment: &Experiment, builder: &mut ResultBuilder) {
     let mut returned = BTreeMap::new();
     for (number, call) in experiment.calls.iter().enumerate() {
-        let is_long = call.input["NumberOfBytes"].as_u64() >= Some(RANDOM_BYTES_MIN);
-        let response = call.outcome.response().filter(|_| call.is(GenerateRandom) && call.input["Recipient"].is_null());
-        let Some(value) = response.and_then(|response| string_field(response, "Plaintext")).filter(|_| is_long) else {
+        let is_long = call.input["NumberOfBytes"].as_u64().is_some_and(|bytes| bytes >= RANDOM_BYTES_MIN);
+        if !call.is(GenerateRandom) || !is_long || !call.input["Recipient"].is_null() {
+            continue;
+        }
+        let Some(value) = call.outcome.response().and_then(|response| string_field(response, "Plaintext")) else {
             continue;
         };
 

@@ -71,6 +71,22 @@ impl Call {
         self.operation == operation.name()
     }
 
+    /// Returns whether the client had the outcome, or had given up, before a time. A call that the run's end interrupted
+    /// has not ended before any time.
+    pub(crate) fn ended_before(&self, at_us: u64) -> bool {
+        self.end_us.is_some_and(|end_us| end_us < at_us)
+    }
+
+    /// Returns when the client learned that KMS had executed or rejected the call, if it ever did.
+    pub(crate) fn definite_end_us(&self) -> Option<u64> {
+        if self.outcome.is_definite() { self.end_us } else { None }
+    }
+
+    /// Returns the latest time at which the call can have taken effect. Without a definite outcome, that is `u64::MAX`.
+    pub(crate) fn latest_effect_us(&self) -> u64 {
+        self.definite_end_us().unwrap_or(u64::MAX)
+    }
+
     /// Returns the AWS service that was the caller, if one was.
     pub fn service_principal(&self) -> Option<&str> {
         let principal = &self.decision.as_ref()?.principal;

@@ -67,7 +67,7 @@ pub struct FaultWindow {
 impl FaultWindow {
     /// Returns whether calls matched the fault, and only chance spared them all.
     pub fn drew_none(&self) -> bool {
-        self.effects == Some(0) && self.drawn_from > Some(0)
+        self.effects == Some(0) && self.drawn_from.is_some_and(|calls| calls > 0)
     }
 
     /// Returns the fault's name in text for people.

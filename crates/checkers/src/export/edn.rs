@@ -118,7 +118,7 @@ fn assign_processes(experiment: &Experiment, operations: &[RegisterOperation]) -
     let mut idle_from: BTreeMap<usize, Vec<Option<u64>>> = BTreeMap::new();
     let assign = |operation: &RegisterOperation| {
         let call = &experiment.calls[operation.call];
-        let until = call.end_us.filter(|_| operation.completion != Completion::Info);
+        let until = if operation.completion == Completion::Info { None } else { call.end_us };
         let client_processes = idle_from.entry(call.client).or_default();
         let first =
             client_processes.iter().position(|idle_from| idle_from.is_some_and(|idle_from| idle_from < call.start_us));

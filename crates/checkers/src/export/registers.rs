@@ -137,12 +137,14 @@ impl Register<'_> {
 
             let required = self.required(op);
             let is_specific = required.len() <= 2 && !matches!(op.effect, Effect::Access(Precondition::Not(_), _));
-            let value = only(required.intersection(&mentioned).cloned()).filter(|_| is_specific).or_else(|| {
-                let earlier = operations.iter().rev().map(|operation| &operation.value);
-                let mut fitting = earlier.filter(|value| self.fits(op, value));
-                let value = || fitting.next().or(required.first()).cloned();
-                is_evidence(op.call).then(value).flatten()
-            });
+            let value = if is_specific && let Some(value) = only(required.intersection(&mentioned).cloned()) {
+                Some(value)
+            } else if is_evidence(op.call) {
+                let mut earlier = operations.iter().rev().map(|operation| &operation.value);
+                earlier.find(|value| self.fits(op, value)).or(required.first()).cloned()
+            } else {
+                None
+            };
             operations.extend(value.map(|value| self.operation(op, false, value)));
         }
 
@@ -252,5 +254,6 @@ impl Register<'_> {
 /// Returns the item of a collection that has exactly one.
 fn only<T>(items: impl IntoIterator<Item = T>) -> Option<T> {
     let mut items = items.into_iter();
-    items.next().filter(|_| items.next().is_none())
+    let first = items.next()?;
+    if items.next().is_none() { Some(first) } else { None }
 }

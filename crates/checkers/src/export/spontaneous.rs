@@ -32,12 +32,14 @@ pub(super) fn add_spontaneous_writes(
         // Repeatedly find the first read that the plain register cannot explain, and add a write of the value that it
         // returned.
         while let Some(at_us) = first_violation(&register, &search_entries(operations, with_weak, calls), &mut steps) {
+            if at_us >= violation_us {
+                break;
+            }
             let is_unexplained = |read: &&RegisterOperation| {
                 let has_write = |other: &RegisterOperation| other.is_spontaneous && other.call == read.call;
                 !read.is_write && calls[read.call].end_us == Some(at_us) && !operations.iter().any(has_write)
             };
-            let read = operations.iter().find(is_unexplained);
-            let Some(read) = read.filter(|_| at_us < violation_us) else {
+            let Some(read) = operations.iter().find(is_unexplained) else {
                 break;
             };
             operations.push(RegisterOperation {
@@ -71,7 +73,7 @@ fn search_entries(operations: &[RegisterOperation], with_weak: bool, calls: &[Ca
             SearchEntry {
                 call: operation.call,
                 start: call.start_us,
-                end: call.end_us.filter(|_| operation.completion == Completion::Ok),
+                end: if operation.completion == Completion::Ok { call.end_us } else { None },
                 effect: if operation.is_write {
                     Effect::Access(Precondition::Any, Some(value))
                 } else {

@@ -147,7 +147,9 @@ pub(crate) fn key_of(call: &Call) -> Option<String> {
 
 /// Returns the key behind the alias of a denied call, which only the node knows.
 fn denied_key(call: &Call) -> Option<String> {
-    alias_in(call, "KeyId").filter(|_| call.outcome.error() == Some("AccessDeniedException"))?;
+    if call.outcome.error() != Some("AccessDeniedException") || alias_in(call, "KeyId").is_none() {
+        return None;
+    }
     match parse_identifier(call.decision.as_ref()?.key_arn.as_ref()?, Scope::of(call))? {
         KeyIdentifier::Key(id) => Some(id),
         KeyIdentifier::Alias(_) => None,

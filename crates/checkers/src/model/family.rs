@@ -55,15 +55,19 @@ impl Translator<'_> {
 
     /// Adds that a Region had a member, if ReplicateKey was rejected for that reason.
     pub(super) fn read_family_error(&mut self, key: Key<'_>, error: &str) {
-        let region = string_field(&self.call.input, "ReplicaRegion");
-        if let Some(region) = region.filter(|_| error == "AlreadyExistsException") {
+        if error == "AlreadyExistsException"
+            && let Some(region) = string_field(&self.call.input, "ReplicaRegion")
+        {
             self.read(key.object(Property::Member(region.to_owned())), Some(MEMBER));
         }
     }
 
     /// Adds the effect of ScheduleKeyDeletion: the other Regions may later learn that the member is gone.
     pub(super) fn leave_family(&mut self, key: Key<'_>) {
-        for region in key.other_regions().filter(|_| key.may_be_deleted()) {
+        if !key.may_be_deleted() {
+            return;
+        }
+        for region in key.other_regions() {
             let effect = self.write_of(None);
             let member = key.object(Property::Member(key.region.to_owned()));
             self.add_pending(region, member, effect);

@@ -23,7 +23,10 @@ const NAMES: [&str; 3] = ["none", "granted", "none"];
 
 pub(super) fn spec(key: Key<'_>, id: &str) -> Spec {
     // The changes that can happen without a call, as pairs of source and target states.
-    let mut steps = Vec::from_iter(key.may_be_deleted().then_some((GRANTED, REVOKED)));
+    let mut steps = Vec::new();
+    if key.may_be_deleted() {
+        steps.push((GRANTED, REVOKED));
+    }
     if key.regional.created_grants.contains(id) {
         return Spec::machine(&NAMES, NO_GRANT, &steps);
     }
@@ -128,7 +131,7 @@ impl Translator<'_> {
     /// Adds that a grant did not exist, if RetireGrant rejects the token that its creation returned.
     pub(super) fn read_token_error(&mut self, error: &str) {
         let is_rejected = error == "InvalidGrantTokenException" && self.call.is(Operation::RetireGrant);
-        if let Some((key, id)) = self.index.removed_grant(self.call).filter(|_| is_rejected) {
+        if is_rejected && let Some((key, id)) = self.index.removed_grant(self.call) {
             let grant = ObjectId::Key(key, Property::Grant(id.to_owned()));
             self.add(grant, Effect::observe(NO_GRANT | REVOKED));
         }

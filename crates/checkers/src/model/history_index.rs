@@ -107,10 +107,9 @@ impl<'e> HistoryIndex<'e> {
 
     /// Returns whether a call may have been executed during a `hold` fault.
     pub(super) fn may_meet_hold(&self, call: &Call) -> bool {
-        let end_us = call.end_us.filter(|_| call.outcome.is_definite());
         self.experiment.faults.iter().any(|fault| {
             fault.kind == "hold"
-                && end_us.is_none_or(|end_us| end_us >= fault.from_us)
+                && call.latest_effect_us() >= fault.from_us
                 && fault.until_us.is_none_or(|until_us| call.start_us <= until_us)
         })
     }
@@ -175,7 +174,7 @@ impl<'e> HistoryIndex<'e> {
         }
         for (version, was_used) in versions_in(operation, response) {
             facts.versions.insert(version);
-            if let Some(end_us) = call.end_us.filter(|_| was_used) {
+            if was_used && let Some(end_us) = call.end_us {
                 regional.used_since_us.entry(version).or_insert(end_us);
             }
         }
@@ -188,10 +187,10 @@ impl<'e> HistoryIndex<'e> {
 
     /// Returns the ID of the key that a call is about. A rejected Decrypt may name it only through its ciphertext.
     pub(crate) fn key_of(&self, call: &Call) -> Option<String> {
-        key_of(call).or_else(|| {
-            let is_implicit = call.is(Operation::Decrypt) && call.input["KeyId"].is_null();
-            self.ciphertext_key(call).filter(|_| is_implicit)
-        })
+        match key_of(call) {
+            None if call.is(Operation::Decrypt) && call.input["KeyId"].is_null() => self.ciphertext_key(call),
+            key => key,
+        }
     }
 
     /// Returns the key ID and the grant ID of a RevokeGrant or RetireGrant call, which may name them by a token.

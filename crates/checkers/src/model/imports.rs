@@ -69,8 +69,11 @@ fn first_version(key: Key<'_>) -> Option<&str> {
     let created = key.creation()?.outcome.response()?;
     let (first, later) = key.calls(ImportKeyMaterial).split_first()?;
     let is_first = created["KeyMetadata"]["CurrentKeyMaterialId"].is_null()
-        && later.iter().all(|call| first.end_us < Some(call.start_us));
-    string_field(first.outcome.response()?, "KeyMaterialId").filter(|_| is_first)
+        && later.iter().all(|call| first.ended_before(call.start_us));
+    if !is_first {
+        return None;
+    }
+    string_field(first.outcome.response()?, "KeyMaterialId")
 }
 
 /// Returns whether DeleteImportedKeyMaterial may name a version that has never been the current one.
@@ -143,10 +146,14 @@ impl Translator<'_> {
 
     /// Adds the reads of ListKeyRotations for a key with imported material.
     pub(super) fn read_imports(&mut self, key: Key<'_>) {
+        if !key.facts.is_imported {
+            return;
+        }
+
         let listed = array_field(self.response, "Rotations");
         let lists_all =
             self.call.input["IncludeKeyMaterial"] == "ALL_KEY_MATERIAL" && is_complete_list(self.call, self.response);
-        for id in key.facts.versions.iter().filter(|_| key.facts.is_imported) {
+        for id in &key.facts.versions {
             let import = key.object(Property::Import((*id).to_owned()));
             match listed.iter().find(|entry| entry["KeyMaterialId"] == *id) {
                 Some(entry) => {

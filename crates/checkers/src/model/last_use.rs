@@ -35,7 +35,7 @@ impl Translator<'_> {
             });
         for at_ms in &key.facts.uses {
             let object = key.object(Property::Use(*at_ms));
-            if reported_ms < Some(*at_ms) {
+            if reported_ms.is_none_or(|reported_ms| reported_ms < *at_ms) {
                 self.add(object, Effect::observe(UNCOMMITTED));
             } else if is_from_log {
                 self.add(object, Effect::observe(COMMITTED));

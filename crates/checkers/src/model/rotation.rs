@@ -60,8 +60,12 @@ pub(super) fn version_spec(key: Key<'_>, id: &str) -> Spec {
         Some(_) => FUTURE,
         None => FUTURE | CURRENT | PAST,
     };
+
+    let mut steps = Vec::new();
     // The first import makes its version current.
-    let mut steps = Vec::from_iter(key.facts.is_imported.then_some((FUTURE, CURRENT)));
+    if key.facts.is_imported {
+        steps.push((FUTURE, CURRENT));
+    }
     let rotates_without_call = key.creation().is_none()
         || !key.calls(EnableKeyRotation).is_empty()
         || key.facts.has_held_rotation
@@ -143,8 +147,7 @@ impl Translator<'_> {
         for region in key.other_regions() {
             self.add_pending(region, count.clone(), Effect::Increment);
         }
-        let until_us = self.call.end_us.filter(|_| self.call.outcome.is_definite());
-        if key.facts.has_held_rotation || key.may_have_replicas_by(until_us.unwrap_or(u64::MAX)) {
+        if key.facts.has_held_rotation || key.may_have_replicas_by(self.call.latest_effect_us()) {
             return self.add_pending(key.region, count, Effect::Increment);
         }
         self.add(count, Effect::Increment);
@@ -164,7 +167,10 @@ impl Translator<'_> {
 
     /// Adds a read of each known version, whose possible states `states_of` returns.
     fn read_versions(&mut self, key: Key<'_>, states_of: impl Fn(&str) -> Option<u16>) {
-        for id in key.facts.versions.iter().filter(|_| has_several_versions(key)) {
+        if !has_several_versions(key) {
+            return;
+        }
+        for id in &key.facts.versions {
             if let Some(states) = states_of(id) {
                 let version = key.object(Property::Version((*id).to_owned()));
                 self.add(version, Effect::observe(states));
