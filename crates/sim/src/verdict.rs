@@ -159,7 +159,9 @@ impl Verdict {
             command += &format!(" --faults {}", format_fault_numbers(faults));
         }
         // A scenario names its own disaster.
-        if let Some(disaster) = self.disaster.filter(|_| self.is_mixed_run()) {
+        if let Some(disaster) = self.disaster
+            && self.is_mixed_run()
+        {
             command += &format!(" --disaster {disaster}");
         }
         if self.measurements.is_some() {
@@ -243,7 +245,9 @@ impl Verdict {
         for (mechanism, skips) in &self.without {
             writeln!(f, "  without {mechanism}: {}", describe_skips(*skips))?;
         }
-        if let Some(disaster) = self.disaster.filter(|_| self.passed()) {
+        if let Some(disaster) = self.disaster
+            && self.passed()
+        {
             writeln!(f, "  disaster: recovered from a {disaster}")?;
         }
 

@@ -5,18 +5,25 @@
 //! log can restore them.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::Path;
 use std::sync::mpsc;
 
 use keyrum_lab::seeded_rng::SeededRng;
-use keyrum_store::{CrashMode, LogRow, Ranges, SimDisk, Store, StoreConfig, StoreError};
+use keyrum_store::{CrashMode, FlippedBit, LogRow, Ranges, SimDisk, Store, StoreConfig, StoreError};
 use keyrum_types::LogIndex;
 
 const STORES: usize = 12;
 const REQUESTS_PER_STORE: usize = 70;
+const FLIPS_PER_STORE: usize = 12;
 
 const DIR: &str = "store";
 const NAMES: [&str; 2] = ["one", "other"];
+
+/// How the paths of the history's files begin, in the store's directory.
+const HISTORY_PREFIX: &str = "history";
+/// The groups of files that are deleted, each from its own copy of a store.
+const DELETED_PREFIXES: [&str; 4] = ["log", "mark", "snapshots", HISTORY_PREFIX];
 
 type Rows = BTreeMap<LogIndex, Vec<u8>>;
 
@@ -103,8 +110,8 @@ impl Contents {
         })
     }
 
-    /// Names a part that is neither as in `old` nor as in `new`. The history may lack the rows from `buffered_from` on.
-    fn unexpected_part(&self, old: &Self, new: &Self, buffered_from: LogIndex) -> Option<&'static str> {
+    /// Names a value that is neither as in `old` nor as in `new`. The history may lack the rows from `buffered_from` on.
+    fn first_difference(&self, old: &Self, new: &Self, buffered_from: LogIndex) -> Option<&'static str> {
         let is_truncated_partly = self.log.last_purged == old.log.last_purged
             && self.log.end() > new.log.end()
             && self.log.rows.iter().eq(old.log.rows.iter().take(self.log.rows.len()));
@@ -113,7 +120,7 @@ impl Contents {
             self.history.iter().eq(model.history.iter().take(count))
         };
 
-        let parts = [
+        let values = [
             ("the log", [&old.log, &new.log].contains(&&self.log) || is_truncated_partly),
             ("the committed index", self.committed <= new.committed && self.committed < Some(self.log.end())),
             ("the vote", [&old.vote, &new.vote].contains(&&self.vote)),
@@ -122,7 +129,7 @@ impl Contents {
             ("the history", has_history_of(old) || has_history_of(new)),
             ("a gap in the history", [&old.missing, &new.missing].contains(&&self.missing)),
         ];
-        parts.into_iter().find(|(_, is_expected)| !is_expected).map(|(name, _)| name)
+        values.into_iter().find(|(_, is_expected)| !is_expected).map(|(name, _)| name)
     }
 }
 
@@ -156,6 +163,33 @@ const REQUEST_WEIGHTS: &[(Request, u64)] = &[
     (Request::SkipHistory, 1),
     (Request::FillHistory, 1),
 ];
+
+/// What was done to the files of a closed store.
+enum Damage {
+    /// The files whose paths have this prefix were deleted.
+    Deletion {
+        prefix: &'static str,
+    },
+    Flip(FlippedBit),
+}
+
+impl Damage {
+    fn is_in_history(&self) -> bool {
+        match self {
+            Self::Deletion { prefix } => *prefix == HISTORY_PREFIX,
+            Self::Flip(bit) => bit.file.starts_with(HISTORY_PREFIX),
+        }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Deletion { prefix } => write!(f, "the deletion of `{prefix}`"),
+            Self::Flip(bit) => write!(f, "a flipped bit in {bit}"),
+        }
+    }
+}
 
 /// One store and its model.
 struct Trial {
@@ -253,8 +287,8 @@ impl Trial {
     /// Checks a recovered store. Whatever it shows must last from now on.
     fn adopt_contents(&mut self, old: &Contents) -> Result<(), String> {
         let actual = Contents::read(&self.store).map_err(|error| error.to_string())?;
-        if let Some(part) = actual.unexpected_part(old, &self.model, self.buffered_from) {
-            return Err(format!("{part} differs from the model"));
+        if let Some(name) = actual.first_difference(old, &self.model, self.buffered_from) {
+            return Err(format!("{name} differs from the model"));
         }
         self.model = actual;
         self.buffered_from = self.history_end;
@@ -375,8 +409,12 @@ impl Trial {
             (Request::AddHistory, _) => {
                 // Not every entry has a row. A restarted node adds its last row again.
                 let rows = self.draw_rows((from..from + count).step_by(2));
-                let repeated = self.store.history_last().filter(|_| self.rng.percent(30));
-                let mut sent = self.draw_rows(repeated.into_iter());
+                let mut sent = Rows::new();
+                if let Some(last) = self.store.history_last()
+                    && self.rng.percent(30)
+                {
+                    sent.insert(last, self.draw_bytes());
+                }
                 sent.extend(rows.clone());
                 self.model.history.extend(rows);
                 self.history_end += count;
@@ -410,42 +448,48 @@ impl Trial {
     /// Closes the store, and damages copies of it.
     fn test_damage(&mut self) -> Result<(), String> {
         self.store.close();
-        let deletions = ["log", "mark", "snapshots", "history"].map(Some);
-        for prefix in deletions.into_iter().chain([None; 12]) {
+        let dir = Path::new(DIR);
+        for prefix in DELETED_PREFIXES {
             let copy = self.disk.copy();
-            let dir = Path::new(DIR);
-            let damage = match prefix {
-                Some(prefix) => copy.delete_files(dir, prefix).then(|| format!("the deletion of `{prefix}`")),
-                None => copy.flip_bit(dir, "", self.rng.number()).map(|place| format!("a flipped bit in {place}")),
-            };
-
-            if let Some(damage) = damage
-                && let Ok(store) = open(&copy, &self.config)
-                && let Ok(actual) = Contents::read(&store)
-            {
-                let mut expected = self.model.clone();
-                let is_reported = !store.history_damage().is_empty();
-                if is_reported && !damage.contains("history") {
-                    return Err(format!("{damage} is reported as damage to the history"));
-                }
-
-                // A deleted patch or a damaged segment leaves a gap, which the node fills again.
-                if prefix == Some("history") || is_reported {
-                    actual.missing.as_slice().iter().for_each(|gap| expected.missing.insert(*gap));
-                    expected.history.retain(|index, _| actual.missing.range_containing(*index).is_none());
-                }
-                // A replay of the log adds the rows after the snapshot, but none before the history's last one.
-                if is_reported {
-                    let replayed_after = actual.snapshot.as_ref().map(|latest| latest.index).max(store.history_last());
-                    expected
-                        .history
-                        .retain(|index, _| Some(*index) <= replayed_after || actual.history.contains_key(index));
-                }
-                if let Some(part) = actual.unexpected_part(&expected, &expected, self.history_end) {
-                    return Err(format!("{damage} has changed {part}, without any error"));
-                }
+            if copy.delete_files(dir, prefix) {
+                self.check_damaged(&copy, &Damage::Deletion { prefix })?;
+            }
+        }
+        for _ in 0..FLIPS_PER_STORE {
+            let copy = self.disk.copy();
+            if let Some(bit) = copy.flip_bit(dir, "", self.rng.number()) {
+                self.check_damaged(&copy, &Damage::Flip(bit))?;
             }
         }
         Ok(())
+    }
+
+    /// Checks that a damaged store fails, or has lost only rows of its history that it can get again.
+    fn check_damaged(&self, disk: &SimDisk, damage: &Damage) -> Result<(), String> {
+        let Ok(store) = open(disk, &self.config) else { return Ok(()) };
+        let Ok(actual) = Contents::read(&store) else { return Ok(()) };
+
+        let is_reported = !store.history_damage().is_empty();
+        if is_reported && !damage.is_in_history() {
+            return Err(format!("{damage} is reported as damage to the history"));
+        }
+
+        // A deleted patch or a damaged segment leaves a gap, which the node fills again.
+        let mut expected = self.model.clone();
+        if is_reported || matches!(damage, Damage::Deletion { prefix: HISTORY_PREFIX }) {
+            actual.missing.as_slice().iter().for_each(|gap| expected.missing.insert(*gap));
+            expected.history.retain(|index, _| actual.missing.range_containing(*index).is_none());
+        }
+        // A replay of the log adds the rows after the snapshot, but none before the history's last one.
+        if is_reported {
+            let replayed_after = actual.snapshot.as_ref().map(|latest| latest.index).max(store.history_last());
+            let is_replayed = |index: LogIndex| replayed_after.is_none_or(|after| index > after);
+            expected.history.retain(|index, _| !is_replayed(*index) || actual.history.contains_key(index));
+        }
+
+        match actual.first_difference(&expected, &expected, self.history_end) {
+            Some(changed) => Err(format!("{damage} has changed {changed}, without any error")),
+            None => Ok(()),
+        }
     }
 }

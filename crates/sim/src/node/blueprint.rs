@@ -148,7 +148,9 @@ impl Machine {
 
         let mut limits = self.cluster.tuning.limits;
         let is_upgraded = boot.saturating_sub(1) > limits.restarts_before_upgrade;
-        limits.feature_level.take_if(|_| is_upgraded || !self.is_initial_member);
+        if is_upgraded || !self.is_initial_member {
+            limits.feature_level = None;
+        }
 
         World::simulated(
             Arc::new(self.clock.clone()),

@@ -122,7 +122,10 @@ impl Run {
     fn advance_clocks_of_away_faults(&self) {
         for (_, injected) in self.active_faults() {
             let is_due = self.time.ms() - injected.since_ms == away_advance_at_ms(duration_ms(injected));
-            for effect in injected.effects.iter().filter(|_| is_due) {
+            if !is_due {
+                continue;
+            }
+            for effect in &injected.effects {
                 if let Effect::AdvanceClocksAtEnd(by_ms) = *effect {
                     for region in 0..self.inventory.region_count() {
                         // `None` credits the advance to no fault's effect count.

@@ -92,7 +92,7 @@ impl Run {
         for number in to_clear {
             self.clear_fault(number);
         }
-        releases_rotations.then(|| self.finish_rotations())
+        if releases_rotations { Some(self.finish_rotations()) } else { None }
     }
 
     /// Replies to the script lines whose faults have completed, and executes the script's new requests.

@@ -206,8 +206,10 @@ fn script() -> String {
         }
         for operation in Operation::ALL {
             for read in reads(*operation) {
-                let (caller, parameters) =
-                    read.split_once(' ').filter(|_| read.starts_with("as=")).unwrap_or(("", read));
+                let (caller, parameters) = match read.split_once(' ') {
+                    Some((caller, parameters)) if caller.starts_with("as=") => (caller, parameters),
+                    _ => ("", *read),
+                };
                 for node in ["$stale", "us-east-1/leader"] {
                     writeln!(script, "{node} reads=local attempts=1 {caller} {operation} {parameters} => any").unwrap();
                 }

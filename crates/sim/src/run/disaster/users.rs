@@ -85,7 +85,11 @@ impl Load {
         let was_allowed = user.allowed_in.borrow().contains(&region);
         let (is_allowed, is_durable) =
             self.watch_durability(region, self.is_allowed(user, region, Operation::ListAliases)).await;
-        if is_allowed.ok().filter(|_| is_durable)? {
+        if !is_durable {
+            return None;
+        }
+
+        if is_allowed.ok()? {
             user.allowed_in.borrow_mut().insert(region);
         } else if was_allowed && user.may_be_revoked.get() {
             user.is_revoked.set(true);
@@ -175,10 +179,13 @@ impl Load {
         let user = Rc::new(User {
             access_key: Session::from_response(response.as_bytes()).ok_or("CreateAccessKey returned no access key")?,
             name,
-            allowed_in: RefCell::new(is_durable.then(|| self.home_region()).into_iter().collect()),
+            allowed_in: RefCell::default(),
             may_be_revoked: Cell::new(false),
             is_revoked: Cell::new(false),
         });
+        if is_durable {
+            user.allowed_in.borrow_mut().insert(self.home_region());
+        }
         self.users.borrow_mut().push(user.clone());
         Ok(user)
     }
