@@ -195,7 +195,10 @@ pub fn entries() -> impl Iterator<Item = &'static Entry> {
 /// Returns the entry that a command's argument selects. A file of that name takes precedence, but a directory does not.
 pub fn find(argument: &Path) -> Option<&'static Entry> {
     let is_file = argument.symlink_metadata().is_ok() && !argument.is_dir();
-    entries().find(|entry| argument.as_os_str() == entry.name).filter(|_| !is_file)
+    if is_file {
+        return None;
+    }
+    entries().find(|entry| argument.as_os_str() == entry.name)
 }
 
 /// Returns the contents of the scenario that a command's argument selects.

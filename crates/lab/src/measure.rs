@@ -99,10 +99,12 @@ impl Measurements {
 
     /// Measures an experiment as if it had cleared its remaining faults itself.
     pub(crate) fn including_cleanup(experiment: &Experiment) -> Self {
+        let mut load_until_us = experiment.load_until_us;
         // Real processes take a while to restart, and the clients go on calling meanwhile.
-        let fault_ends_us =
-            experiment.faults.iter().filter(|_| !experiment.simulated).filter_map(|fault| fault.until_us);
-        let load_until_us = fault_ends_us.fold(experiment.load_until_us, u64::max);
+        if !experiment.simulated {
+            let fault_ends_us = experiment.faults.iter().filter_map(|fault| fault.until_us);
+            load_until_us = fault_ends_us.fold(load_until_us, u64::max);
+        }
         let extended = Experiment { load_until_us, ..experiment.clone() };
         Self::excluding(&Cleanup::ignored(&extended), &extended)
     }
@@ -243,7 +245,7 @@ fn first_success_or_fault_us(experiment: &Experiment) -> Option<u64> {
 /// have stopped. It omits the time for which the first calls wait for the cluster to start.
 fn measured_period(experiment: &Experiment, calls: &[LogicalCall<'_>]) -> Period {
     let starts_us = calls.iter().map(|call| call.start_us).chain(experiment.faults.iter().map(|fault| fault.from_us));
-    let ready_us = first_success_or_fault_us(experiment).filter(|_| experiment.script.is_empty());
+    let ready_us = if experiment.script.is_empty() { first_success_or_fault_us(experiment) } else { None };
     Period {
         from_us: starts_us.min().max(ready_us).unwrap_or(0),
         until_us: calls.iter().map(|call| call.end_us).fold(experiment.load_until_us, u64::max),
@@ -340,7 +342,9 @@ fn periods_violating(experiment: &Experiment, condition: impl Fn(&[&MemberObserv
         let members = members_by_key.entry(&observation.key).or_default();
         // Replace the Region's previous observation. An observation without a state means that the member is gone.
         members.retain(|member| member.region != observation.region);
-        members.extend(observation.state.is_some().then_some(observation));
+        if observation.state.is_some() {
+            members.push(observation);
+        }
         if !condition(members) {
             violated_since.entry(&observation.key).or_insert(observation.at_us);
         } else if let Some(from_us) = violated_since.remove(observation.key.as_str()) {

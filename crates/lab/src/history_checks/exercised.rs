@@ -83,7 +83,7 @@ fn is_between_regions(fault: &FaultWindow) -> bool {
 /// Returns whether a fault can have affected a call. A fault without a duration can affect all later calls.
 pub fn may_affect_call(call: &Call, fault: &FaultWindow) -> bool {
     let kind = fault.known_kind();
-    let until_us = fault.until_us.filter(|_| kind.is_none_or(FaultKind::has_duration));
+    let until_us = if kind.is_none_or(FaultKind::has_duration) { fault.until_us } else { None };
     // A fault is local if it affects only calls to its own Region. Faults of the courier, which delivers messages
     // between Regions, and of key stores are not local.
     let is_local = kind.is_some_and(|kind| !matches!(kind.component(), Component::Courier | Component::KeyStores))

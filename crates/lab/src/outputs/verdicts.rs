@@ -47,7 +47,7 @@ pub fn print_and_write(
     let is_full = outputs.detail == Detail::Full || conclusion.status != Status::Passed;
     let measurements = outputs.measure.then(|| Measurements::of(experiment));
     let impacts = outputs.measure.then(|| impacts(experiment));
-    if let Some((measurements, impacts)) = measurements.as_ref().zip(impacts.as_ref()).filter(|_| is_full) {
+    if is_full && let (Some(measurements), Some(impacts)) = (&measurements, &impacts) {
         text += &measurements.to_string();
         text += &impact_table(impacts);
     }

@@ -79,8 +79,8 @@ impl Model {
             }
         }
 
-        let filter = Some(key).filter(|key| self.keys[*key].exists() && self.rng.percent(60));
-        self.check_aliases(region, filter).await
+        let lists_one_key = self.keys[key].exists() && self.rng.percent(60);
+        self.check_aliases(region, lists_one_key.then_some(key)).await
     }
 
     fn alias_request(&mut self, key: KeyIndex, operation: Operation, name: &str) -> Request {

@@ -153,7 +153,12 @@ impl Model {
         let key_type = self.keys[key].key_type;
         let offered = operations_for(if self.rng.percent(4) { KeyType::Mac } else { key_type });
         let offered = offered.iter().chain(&["CreateGrant", "DescribeKey", "RetireGrant"]).copied();
-        let mut operations = Vec::from_iter(offered.filter(|_| self.rng.percent(55)));
+        let mut operations = Vec::new();
+        for operation in offered {
+            if self.rng.percent(55) {
+                operations.push(operation);
+            }
+        }
         operations.sort_unstable();
 
         let constraint = Constraint { pairs: self.draw_context(), is_exact: self.rng.percent(50) };
@@ -271,8 +276,10 @@ impl Model {
     /// Lists a key's grants, sometimes with a filter.
     pub(super) async fn check_grants(&mut self, key: KeyIndex) -> Step {
         let mut request = self.root_request(key, ListGrants, json!({}));
-        let newest = self.grants.iter().rfind(|grant| grant.key == key);
-        let id = newest.map(|grant| grant.id.clone()).filter(|_| self.rng.percent(15));
+        let id = match self.grants.iter().rfind(|grant| grant.key == key) {
+            Some(newest) if self.rng.percent(15) => Some(newest.id.clone()),
+            _ => None,
+        };
         let principal = self.draw_principal();
         let grantee = self.rng.percent(20).then_some(principal);
         request.input["GrantId"] = json!(id);

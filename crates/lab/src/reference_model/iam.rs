@@ -170,8 +170,9 @@ impl Model {
     pub(super) async fn change_entity(&mut self) -> Step {
         use Kind::*;
         let kind = self.rng.weighted(&[(User, 4), (Role, 3), (Group, 2), (Policy, 2), (InstanceProfile, 1)]);
-        let Some(entity) = self.pick_entity(kind).filter(|_| self.rng.percent(88)) else {
-            return self.create_entity(kind).await;
+        let entity = match self.pick_entity(kind) {
+            Some(entity) if self.rng.percent(88) => entity,
+            _ => return self.create_entity(kind).await,
         };
 
         let (change, roll) = self.rng.weighted_with_roll(change_weights(kind));
@@ -196,8 +197,14 @@ impl Model {
         let path = self.rng.pick(&[None, Some(PATHS[1]), Some(PATHS[2])]);
         let can_have_boundary = matches!(kind, Kind::User | Kind::Role);
         let is_described = matches!(kind, Kind::Role | Kind::Policy) && self.rng.percent(50);
-        let team = self.rng.pick(&[None, Some("a"), Some("b")]).filter(|_| kind != Kind::Group);
-        let seconds = self.rng.pick(&[None, Some(7_200)]).filter(|_| kind == Kind::Role);
+        let team = self.rng.pick(&[None, Some("a"), Some("b")]);
+        let team = if kind == Kind::Group { None } else { team };
+        let seconds = self.rng.pick(&[None, Some(7_200)]);
+        let seconds = if kind == Kind::Role { seconds } else { None };
+        let boundary = match self.pick_entity(Kind::Policy) {
+            Some(policy) if can_have_boundary && self.rng.percent(20) => Some(policy),
+            _ => None,
+        };
 
         let mut entity = Entity {
             kind,
@@ -210,14 +217,17 @@ impl Model {
             tags: team.iter().map(|team| ("team".to_owned(), (*team).to_owned())).collect(),
             inline_policies: BTreeMap::new(),
             links: BTreeSet::new(),
-            boundary: self.pick_entity(Kind::Policy).filter(|_| can_have_boundary && self.rng.percent(20)),
+            boundary,
             access_keys: BTreeMap::new(),
             trust_policy: if kind == Kind::Role { self.draw_trust_policy() } else { Vec::new() },
             session_seconds_max: seconds.unwrap_or(3_600),
-            versions: BTreeMap::from_iter((kind == Kind::Policy).then(|| (1, self.draw_identity_policy()))),
+            versions: BTreeMap::new(),
             default_version: 1,
             last_version: 1,
         };
+        if kind == Kind::Policy {
+            entity.versions.insert(1, self.draw_identity_policy());
+        }
 
         let trust_document = (kind == Kind::Role).then(|| self.trust_document(&entity.trust_policy).to_string());
         let input = json!({
@@ -329,7 +339,10 @@ impl Model {
     }
 
     async fn change_boundary(&mut self, entity: EntityIndex) -> Step {
-        let boundary = self.pick_entity(Kind::Policy).filter(|_| self.rng.percent(50));
+        let boundary = match self.pick_entity(Kind::Policy) {
+            Some(policy) if self.rng.percent(50) => Some(policy),
+            _ => None,
+        };
         let change = match boundary.map(|policy| self.entities[policy].arn()) {
             Some(arn) => {
                 EntityRequest::new(entity, "Put<Kind>PermissionsBoundary", json!({ "PermissionsBoundary": arn }))
@@ -349,8 +362,10 @@ impl Model {
         let permanent =
             self.credentials.iter().filter(|held| held.temporary.is_none() && (!is_own || held.entity == user));
         let permanent = Vec::from_iter(permanent.cloned());
-        let chosen = permanent.iter().rev().nth(self.rng.index(3)).filter(|_| self.rng.percent(75));
-        let Some(held) = chosen else { return self.create_access_key(user).await };
+        let held = match permanent.iter().rev().nth(self.rng.index(3)) {
+            Some(held) if self.rng.percent(75) => held,
+            _ => return self.create_access_key(user).await,
+        };
 
         let id = held.session.access_key();
         let is_active = self.rng.pick(&[None, None, Some(false), Some(true), Some(true)]);
@@ -400,8 +415,11 @@ impl Model {
 
         if self.send_change(change).await?.is_some() {
             let links = &mut self.entities[entity].links;
-            links.remove(&other);
-            links.extend(adds.then_some(other));
+            if adds {
+                links.insert(other);
+            } else {
+                links.remove(&other);
+            }
         }
         self.check_entity(other).await
     }

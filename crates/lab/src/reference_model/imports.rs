@@ -148,7 +148,10 @@ impl Model {
             self.fetch_parameters(key).await?;
         }
         let last_with_token = self.keys_where(|other| other.import_parameters.is_some()).pop();
-        let token_owner = last_with_token.filter(|_| self.rng.percent(5)).unwrap_or(key);
+        let token_owner = match last_with_token {
+            Some(other) if self.rng.percent(5) => other,
+            _ => key,
+        };
         let Some(parameters) = self.keys[token_owner].import_parameters.clone() else { return Ok(()) };
 
         let import = self.draw_import(key);
@@ -229,7 +232,9 @@ impl Model {
             version.is_missing = true;
             version.expires = None;
             target.lose_material();
-        } else if let Some(pending) = target.pending.as_mut().filter(|_| target.is_replica) {
+        } else if target.is_replica
+            && let Some(pending) = &mut target.pending
+        {
             pending.is_missing = true;
             pending.expires = None;
         } else {

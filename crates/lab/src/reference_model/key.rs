@@ -173,7 +173,10 @@ impl Key {
 
     /// Returns the times at which the key changes by itself, or would if it were enabled.
     pub(super) fn deadlines(&self) -> Vec<u64> {
-        let mut deadlines = Vec::from_iter((self.state == Some(PendingDeletion)).then_some(self.deletion));
+        let mut deadlines = Vec::new();
+        if self.state == Some(PendingDeletion) {
+            deadlines.push(self.deletion);
+        }
         deadlines.extend(self.versions.iter().chain(&self.pending).filter_map(|version| version.expires));
         if let Some(Schedule { next, .. }) = self.schedule {
             deadlines.extend([next, next + PUNCTUAL_ROTATION_MS]);
@@ -188,6 +191,7 @@ impl Key {
         let (spec, usage) = self.key_type.spec_and_usage();
         let expiry = self.versions.iter().filter_map(|version| version.expires).min();
         let has_expiration = self.is_imported && self.has_all_material();
+        let valid_to = if has_expiration { expiry.map(date) } else { None };
         let current = if self.state == Some(Creating) { None } else { self.versions.last() };
         json!({
             "AWSAccountId": ACCOUNT,
@@ -205,7 +209,7 @@ impl Key {
             "PendingDeletionWindowInDays": (self.state == Some(PendingReplicaDeletion)).then_some(self.wait_days),
             "CurrentKeyMaterialId": current.map(|version| &version.id),
             "ExpirationModel": has_expiration.then(|| expiration_model(expiry)),
-            "ValidTo": expiry.filter(|_| has_expiration).map(date),
+            "ValidTo": valid_to,
             "MultiRegion": self.is_multi_region(),
             "MultiRegionConfiguration": self.is_multi_region().then(|| self.family_configuration(family)),
         })
@@ -224,7 +228,7 @@ impl Key {
 
     /// Returns the response of GetKeyRotationStatus.
     pub(super) fn rotation_status(&self) -> Value {
-        let schedule = self.schedule.filter(|_| self.state != Some(PendingDeletion));
+        let schedule = if self.state == Some(PendingDeletion) { None } else { self.schedule };
         json!({
             "KeyId": self.arn(),
             "KeyRotationEnabled": schedule.is_some(),

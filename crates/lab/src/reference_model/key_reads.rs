@@ -25,8 +25,10 @@ impl Model {
             return held;
         }
         let suitable = self.keys_where(|key| key.exists() && suits(key));
-        let chosen = self.rng.pick_recent(&suitable).filter(|_| self.rng.percent(88));
-        chosen.unwrap_or_else(|| KeyIndex(self.rng.index(self.keys.len())))
+        match self.rng.pick_recent(&suitable) {
+            Some(key) if self.rng.percent(88) => key,
+            _ => KeyIndex(self.rng.index(self.keys.len())),
+        }
     }
 
     /// Returns a key's members that exist, in all Regions.

@@ -170,12 +170,18 @@ impl Model {
         }
 
         // The wait for a snapshot also waits for all messages, so none may be held.
-        let mut in_turn = read_backs.iter().copied().find(|read_back| self.snapshot_kinds.contains(&read_back.kind()));
-        in_turn.take_if(|_| self.held_key.is_some());
+        let in_turn = if self.held_key.is_some() {
+            None
+        } else {
+            read_backs.iter().copied().find(|read_back| self.snapshot_kinds.contains(&read_back.kind()))
+        };
         let wants_probe = in_turn.is_some() || !self.rng.percent(READ_BACK_PERCENT);
         let changed = if wants_probe { self.draw_changed_probe(&mut lag) } else { None };
         let is_cacheable = changed.as_ref().is_some_and(|(probe, old)| probe.is_served_locally(old));
-        let restored = in_turn.filter(|_| is_cacheable || self.rng.percent(UNCACHED_SNAPSHOT_PERCENT));
+        let restored = match in_turn {
+            Some(read_back) if is_cacheable || self.rng.percent(UNCACHED_SNAPSHOT_PERCENT) => Some(read_back),
+            _ => None,
+        };
 
         let (probe, old) = changed.unzip();
         if let Some(read_back) = restored {

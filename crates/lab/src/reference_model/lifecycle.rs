@@ -139,7 +139,7 @@ impl Model {
             tags,
             policy,
             schedule: None,
-            versions: Vec::from_iter((is_symmetric && !is_imported).then_some(first_version)),
+            versions: if is_symmetric && !is_imported { vec![first_version] } else { Vec::new() },
             pending: None,
             import_parameters: None,
         });
@@ -295,7 +295,8 @@ impl Model {
     async fn change_schedule(&mut self) -> Step {
         let key = self.pick_key(|key| key.is_symmetric() && !key.is_replica && !key.is_imported);
         let enables = self.rng.percent(80);
-        let days = self.rng.pick(&[None, Some(90), Some(90), Some(91), Some(365), Some(2560)]).filter(|_| enables);
+        let days = self.rng.pick(&[None, Some(90), Some(90), Some(91), Some(365), Some(2560)]);
+        let days = if enables { days } else { None };
         let input = days.map_or(json!({}), |days: u64| json!({ "RotationPeriodInDays": days }));
 
         let mut request = self.admin_request(key, if enables { EnableKeyRotation } else { DisableKeyRotation }, input);

@@ -31,7 +31,10 @@ impl Model {
     /// Returns the guest, or a user or role that exists.
     pub(super) fn draw_principal(&mut self) -> Principal {
         let callers = self.entities_where(|entity| matches!(entity.kind, Kind::User | Kind::Role));
-        self.rng.pick_recent(&callers).filter(|_| self.rng.percent(60)).map_or(Principal::Guest, Principal::Entity)
+        match self.rng.pick_recent(&callers) {
+            Some(entity) if self.rng.percent(60) => Principal::Entity(entity),
+            _ => Principal::Guest,
+        }
     }
 
     /// Returns whether a request may name a principal.

@@ -106,7 +106,9 @@ impl Model {
         if !context.is_empty() || needed == KeyType::Symmetric {
             input["EncryptionContext"] = self.draw_context_value(&context);
         }
-        if let Some(grant) = self.grants.iter().rfind(|grant| grant.key == key).filter(|_| self.rng.percent(20)) {
+        if let Some(grant) = self.grants.iter().rfind(|grant| grant.key == key)
+            && self.rng.percent(20)
+        {
             input["GrantTokens"] = json!([grant.token]);
         }
 
@@ -219,7 +221,7 @@ impl Model {
         let context = if self.rng.percent(15) { self.draw_context() } else { ciphertext.context.clone() };
         let mut blob = decode(&ciphertext.blob);
         let is_corrupt = self.rng.percent(5);
-        if let Some(last) = blob.last_mut().filter(|_| is_corrupt) {
+        if is_corrupt && let Some(last) = blob.last_mut() {
             *last ^= 1;
         }
 
@@ -300,7 +302,7 @@ impl Model {
         let is_corrupt = self.rng.percent(35);
         if is_corrupt && operation == VerifyMac && self.rng.percent(30) {
             bytes.pop();
-        } else if let Some(last) = bytes.last_mut().filter(|_| is_corrupt) {
+        } else if is_corrupt && let Some(last) = bytes.last_mut() {
             *last ^= 1;
         }
         input[proof] = json!(STANDARD.encode(bytes));

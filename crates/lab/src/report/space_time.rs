@@ -119,7 +119,9 @@ pub fn diagram_topics(scenario: &Scenario, without: &BTreeSet<Mechanism>) -> Vec
     if scenario.script().is_some() {
         topics.extend([RpcTopic::Entries, RpcTopic::Proposal, RpcTopic::Delivery]);
         // The couriers between Regions read so often that their checks would bury the messages that they deliver.
-        topics.extend((scenario.topology.regions().len() == 1).then_some(RpcTopic::LeadershipCheck));
+        if scenario.topology.regions().len() == 1 {
+            topics.push(RpcTopic::LeadershipCheck);
+        }
     }
 
     let without = without | &scenario.without();

@@ -93,9 +93,9 @@ pub(crate) fn truncate(text: &str, chars_max: usize) -> String {
 /// If even the first line is too long, returns its beginning.
 pub(super) fn truncate_at_line(text: &str, chars_max: usize) -> String {
     let truncated = truncate(text, chars_max);
-    match truncated.rfind('\n').filter(|_| truncated != text) {
-        Some(end) => format!("{}\n…", &truncated[..end]),
-        None => truncated,
+    match truncated.rfind('\n') {
+        Some(end) if truncated != text => format!("{}\n…", &truncated[..end]),
+        _ => truncated,
     }
 }
 

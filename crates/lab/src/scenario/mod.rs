@@ -546,11 +546,15 @@ impl Scenario {
         if let Some(without) = &self.without {
             without.get_ref().check(execution_mode).map_err(|message| (without.span().start, message))?;
         }
-        if let Some(limits) = self.limits.as_ref().filter(|_| execution_mode != ExecutionMode::Simulation) {
+        if let Some(limits) = &self.limits
+            && execution_mode != ExecutionMode::Simulation
+        {
             let message = "the limits of a real node are fixed; remove [limits], or use `keyrum lab sim`";
             return Err((limits.span().start, message.to_owned()));
         }
-        if let Some(phase) = self.liveness.as_ref().filter(|_| execution_mode != ExecutionMode::Simulation) {
+        if let Some(phase) = &self.liveness
+            && execution_mode != ExecutionMode::Simulation
+        {
             let message = "only a simulation has a liveness phase; remove [liveness], or use `keyrum lab sim`";
             return Err((phase.span().start, message.to_owned()));
         }

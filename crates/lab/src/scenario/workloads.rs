@@ -93,8 +93,10 @@ impl WorkloadTable {
     /// Returns the shortest and the longest pause between two calls of a client.
     fn pause_range(&self, (shortest, default): (Duration, Duration)) -> Result<(Duration, Duration), &'static str> {
         let longest = self.pause.unwrap_or(default);
-        let is_valid = (shortest..=Duration::from_secs(10)).contains(&longest);
-        is_valid.then_some((shortest, longest)).ok_or("`pause` must be from 10ms to 10s")
+        if !(shortest..=Duration::from_secs(10)).contains(&longest) {
+            return Err("`pause` must be from 10ms to 10s");
+        }
+        Ok((shortest, longest))
     }
 
     /// Returns the index of the Region to which the clients fall back from the Region `own`.

@@ -55,16 +55,19 @@ impl ElectionCheck {
         let leaders = region.following.iter().filter(|(node, leader)| **node == leader.candidate);
         let leader = leaders.map(|(_, leader)| *leader).max();
         if leader != self.leader {
-            let deposed = self.leader.filter(|_| self.is_protected);
-            *self = Self { leader, ..Self::default() };
-            return deposed.zip(quorum).map_or(Ok(()), |(Ballot { term, candidate }, quorum)| {
+            let previous = std::mem::replace(self, Self { leader, ..Self::default() });
+            if previous.is_protected
+                && let Some(Ballot { term, candidate }) = previous.leader
+                && let Some(quorum) = quorum
+            {
                 let message = format!(
                     "node {candidate} lost its leadership of term {term} in a needless election: nodes {} are a quorum, \
                      and had followed it without a fault",
                     list(quorum)
                 );
-                Err(Finding::new("elections", message))
-            });
+                return Err(Finding::new("elections", message));
+            }
+            return Ok(());
         }
 
         self.is_protected = quorum.is_some_and(|quorum| self.is_protected || quorum.len() == region.size);

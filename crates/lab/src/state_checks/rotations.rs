@@ -67,8 +67,10 @@ fn first_early_rotation(steps: impl IntoIterator<Item = (UnixMillis, Step)>) -> 
         match step {
             // The same period keeps its date.
             Step::Enabled { days } => {
-                let kept = earliest.filter(|_| days == period_days);
-                earliest = Some(kept.map_or(at.plus_days(days), |kept| kept.min(at.plus_days(days))));
+                earliest = match earliest {
+                    Some(kept) if days == period_days => Some(kept.min(at.plus_days(days))),
+                    _ => Some(at.plus_days(days)),
+                };
                 period_days = days;
             }
             Step::Rotated(material) if materials.insert(material) => {

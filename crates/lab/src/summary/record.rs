@@ -90,7 +90,7 @@ impl<'e> Record<'e> {
             counts.extend((metric.evidence)(self.experiment, number));
         }
         Row {
-            counts: BTreeMap::from_iter((!counts.is_empty()).then_some((self.seed, counts))),
+            counts: if counts.is_empty() { BTreeMap::new() } else { BTreeMap::from([(self.seed, counts)]) },
             unit: metric.unit.to_owned(),
             caveats: Vec::from_iter(measured.caveat(metric)),
             fault_lengths_ms: Vec::from_iter(measured.fault_lengths_ms.get(metric.name).copied()),

@@ -74,7 +74,10 @@ impl Clients {
 
         // Only `eventual` reads lag. A delay would also hide new credentials, which `identities` expects to work.
         let has_lag = schedule.has(FaultKind::Lag);
-        let watched = kinds.iter().find(|kind| kind.shares_keys()).filter(|_| has_lag || rng.percent(30));
+        let watched = match kinds.iter().find(|kind| kind.shares_keys()) {
+            Some(kind) if has_lag || rng.percent(30) => Some(kind),
+            _ => None,
+        };
         let is_eventual = has_lag || rng.percent(50);
         let allows_delay = !kinds.contains(&Identities) && !focus.is_conformance();
         let has_propagation_delay = watched.is_some() && is_eventual && allows_delay && rng.percent(50);

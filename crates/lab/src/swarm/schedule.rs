@@ -251,10 +251,10 @@ impl Schedule {
         let on_followers = self.rng.pick(&[Crash, Crash, Crash, Crash, Crash, CutPair, SlowDisk, Slow]);
         let on_followers = self.fault(on_followers, region);
         let has_slow_clock = self.rng.percent(80);
+        let leader_kinds = if has_slow_clock { vec![ClockRate, on_leader] } else { vec![on_leader] };
         for at_ms in self.episodes(FAILOVER_MS) {
             let for_ms = self.rng.between(1_000, 1_800);
-            let kinds = has_slow_clock.then_some(ClockRate).into_iter().chain([on_leader]);
-            for kind in kinds {
+            for &kind in &leader_kinds {
                 let fault = self.fault(kind, region).on(NodeChoice::Leader);
                 self.add(at_ms, fault.lasting(for_ms));
             }
@@ -274,7 +274,9 @@ impl Schedule {
         let is_common = |event: &Event| !matches!(event, Event::WorkDue | Event::LeaderGivesWay);
         let mut events = Vec::from_iter(Event::all().filter(|event| event.is_raft() == is_raft && is_common(event)));
         // Other patterns hit elections and restarts too, but rarely a change of voters.
-        events.extend([Event::MembershipChange; 2].iter().filter(|_| is_raft));
+        if is_raft {
+            events.extend([Event::MembershipChange; 2]);
+        }
         let event = self.rng.pick(&events);
         self.pattern = format!("triggered by {event}");
         let kind = if is_raft {

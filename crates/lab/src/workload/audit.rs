@@ -123,7 +123,9 @@ impl Auditor {
         let mut accounts = BTreeSet::from([cluster.account.to_string()]);
         recorder.with_calls(|calls| {
             for call in calls {
-                accounts.extend(call.is(Operation::CreateKey).then(|| call.account().to_owned()));
+                if call.is(Operation::CreateKey) {
+                    accounts.insert(call.account().to_owned());
+                }
                 auditor.learn(call, call.start_us >= final_reads_from_us);
             }
         })?;

@@ -201,7 +201,8 @@ impl Worker {
 
     /// Returns the readers' configuration if this client is one of the workload's read-only clients.
     fn reader_config(&self) -> Option<&Readers> {
-        self.workload.readers.as_ref().filter(|_| self.index >= self.workload.clients && !self.is_setup)
+        let is_reader = self.index >= self.workload.clients && !self.is_setup;
+        if is_reader { self.workload.readers.as_ref() } else { None }
     }
 
     /// Creates the shared keys.

@@ -30,7 +30,7 @@ pub(super) fn nodes(subject: Subject<'_>) -> Vec<String> {
     let diverged = subject.comparison().and_then(Comparison::divergence).map(|event| region_of(&event.node));
     let concerns_one_region =
         subject.comparison().is_some_and(|comparison| !comparison.profile().topics.contains(&RpcTopic::Delivery));
-    let only_region = cited.chain(diverged).next().filter(|_| concerns_one_region);
+    let only_region = if concerns_one_region { cited.chain(diverged).next() } else { None };
     let events = runs.iter().flat_map(|run| &run.space_time).flat_map(|recorded| &recorded.events);
     let nodes = BTreeSet::from_iter(events.map(|event| &event.node));
     let mut nodes: Vec<String> =
@@ -255,8 +255,11 @@ impl<'c> PanelBuilder<'c> {
             Role::Down => Some(BandKind::Down),
             Role::Follower => None,
         };
-        let kinds = role.into_iter().chain(state.has_lease.then_some(BandKind::Lease));
-        self.panel.bands.extend(kinds.map(|kind| Band { from_ms, until_ms, lane, kind }));
+        let band = |kind| Band { from_ms, until_ms, lane, kind };
+        self.panel.bands.extend(role.map(band));
+        if state.has_lease {
+            self.panel.bands.push(band(BandKind::Lease));
+        }
     }
 
     /// Returns whether a request is the first to a call's Region since that call began. It may have awaited a connection.
@@ -340,9 +343,10 @@ impl<'c> PanelBuilder<'c> {
     fn add_line(&mut self, arrow: &Arrow, from: usize, to: usize) {
         let Arrow { sent_ms, is_response, .. } = *arrow;
         let line = |sent_ms, arrived_ms| Line { sent_ms, arrived_ms, from, to, is_response };
-        let held_until = arrow.arrived_ms.filter(|_| self.is_held(arrow));
-        self.panel.lines.push(line(sent_ms, arrow.arrived_ms.filter(|_| held_until.is_none())));
-        if let Some(at_ms) = held_until
+        let is_held = arrow.arrived_ms.is_some() && self.is_held(arrow);
+        self.panel.lines.push(line(sent_ms, if is_held { None } else { arrow.arrived_ms }));
+        if is_held
+            && let Some(at_ms) = arrow.arrived_ms
             && arrow.topic == Some(RpcTopic::Delivery)
             && self.is_during_run(at_ms)
         {

@@ -102,9 +102,11 @@ fn draw_faults(mut planner: Planner) -> Vec<DrawnFault> {
     }
 
     // The guaranteed partitions between Regions. Each waits for its event, and then targets the event's Region.
-    for event in [Event::PrimaryMoves, Event::FamilyRotates].into_iter().filter(|_| region_count > 1) {
-        let fault = planner.default_fault(FaultKind::Sever, FIRST_REGION, rng.between(2_500, 4_000));
-        planner.add(RANDOM_FROM_MS + rng.below(3_000), fault.in_region_of_event().when(event));
+    if region_count > 1 {
+        for event in [Event::PrimaryMoves, Event::FamilyRotates] {
+            let fault = planner.default_fault(FaultKind::Sever, FIRST_REGION, rng.between(2_500, 4_000));
+            planner.add(RANDOM_FROM_MS + rng.below(3_000), fault.in_region_of_event().when(event));
+        }
     }
 
     // Every fourth seed has custom key stores, whose faults give the scenario a client for them.

@@ -137,7 +137,9 @@ pub(crate) async fn run(worker: &Worker, client: WorkloadClient) {
     let behind_proxy = |suffix: &str| store(suffix, Some(format!("/{name}/{suffix}{MOCK_PROXY_PATH}")));
     let mut stores = vec![behind_proxy("one"), behind_proxy("other")];
     // A CloudHSM cluster can back only one store, so only the first client uses it.
-    stores.extend((worker.index == 0).then(|| store("cluster", None)));
+    if worker.index == 0 {
+        stores.push(store("cluster", None));
+    }
     // The temporary store, which never has keys.
     stores.push(behind_proxy("passing"));
     let mut store_client = StoreClient { worker, client, stores, keys: Vec::new(), ciphertexts: Vec::new() };
