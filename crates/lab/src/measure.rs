@@ -31,7 +31,7 @@ mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_types::NodeId;
+use keyrum_types::{KeyState, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::experiment::{Experiment, FaultWindow, LeaderObservation, MemberObservation};
@@ -326,11 +326,11 @@ fn has_primary(members: &[&MemberObservation]) -> bool {
 
 /// Returns whether a multi-Region key has a primary, and none of its members is in a transient state.
 fn is_settled(members: &[&MemberObservation]) -> bool {
-    has_primary(members) && !has_state(members, "Creating") && !has_state(members, "Updating")
+    has_primary(members) && !has_state(members, KeyState::Creating) && !has_state(members, KeyState::Updating)
 }
 
-fn has_state(members: &[&MemberObservation], state: &str) -> bool {
-    members.iter().any(|member| member.state.as_deref() == Some(state))
+fn has_state(members: &[&MemberObservation], state: KeyState) -> bool {
+    members.iter().any(|member| member.state.as_deref() == Some(state.name()))
 }
 
 /// Returns each period in which a condition on a multi-Region key's primary and replicas did not hold.

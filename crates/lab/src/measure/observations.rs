@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_checkers::stale_read_ages;
+use keyrum_types::KeyState;
 
 use super::cleanup::Cleanup;
 use super::failover::failovers;
@@ -178,8 +179,8 @@ impl<'e> Observations<'e> {
             served_reads,
             unsettled: spans(cleanup.periods_violating(is_settled)),
             no_primary: spans(cleanup.periods_violating(has_primary)),
-            creating: spans(cleanup.periods_violating(|members| !has_state(members, "Creating"))),
-            updating: spans(cleanup.periods_violating(|members| !has_state(members, "Updating"))),
+            creating: spans(cleanup.periods_violating(|members| !has_state(members, KeyState::Creating))),
+            updating: spans(cleanup.periods_violating(|members| !has_state(members, KeyState::Updating))),
             operations,
             calls,
             elections,

@@ -27,8 +27,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
-use keyrum_types::Operation;
+use keyrum_types::{KeyState, Operation};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 pub use client::{LeaderOf, Route};
 use kinds::key_uses::KeyType;
@@ -402,4 +403,9 @@ impl Workload {
         };
         (0..writers_and_readers + setup_count).map(client_task).collect()
     }
+}
+
+/// Returns the state in a response's `KeyMetadata`, or `None` if it has none.
+fn key_state(metadata: &Value) -> Option<KeyState> {
+    KeyState::from_name(metadata["KeyState"].as_str()?)
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_types::Operation::*;
-use keyrum_types::UnixMillis;
+use keyrum_types::{KeyState, UnixMillis};
 use serde_json::{Value, json};
 
 use super::panel::Question;
@@ -18,6 +18,7 @@ use super::proof::{self, Proof};
 use super::{Auditor, KeyName, PAGE_MAX, listed_aliases, listed_keys};
 use crate::reference_model::PUNCTUAL_ROTATION_MS;
 use crate::state_checks::Finding;
+use crate::workload::key_state;
 
 const DAY_MS: u64 = UnixMillis::DAY_MS;
 
@@ -86,7 +87,7 @@ impl Deadlines {
             ["DeletionDate", "PendingDeletionWindowInDays", "ValidTo"].iter().any(|member| !metadata[*member].is_null())
                 || auditor.was_changed(key, GetKeyRotationStatus)
                 || metadata["KeyManager"] == "AWS"
-                || metadata["KeyState"] == "PendingReplicaDeletion"
+                || key_state(metadata) == Some(KeyState::PendingReplicaDeletion)
         };
         let watched = auditor.described.iter().filter(|(key, metadata)| has_deadline(key, metadata));
         let watched = watched.map(|(key, _)| key.clone()).collect();
@@ -145,14 +146,14 @@ impl Deadlines {
     /// Enables the disabled keys, whose state would otherwise hide a loss of their material.
     async fn verify_disabled_keys(&mut self) -> Result<(), Finding> {
         let Auditor { described, unrecorded: panel, proofs, .. } = &mut self.auditor;
-        let disabled = described.iter().filter(|(_, metadata)| metadata["KeyState"] == "Disabled");
+        let disabled = described.iter().filter(|(_, metadata)| key_state(metadata) == Some(KeyState::Disabled));
         let disabled = Vec::from_iter(disabled.map(|(key, _)| key));
         let answers = panel.ask(disabled.iter().map(|key| key.question(EnableKey, json!({}))).collect()).await?;
 
         let mut enabled = BTreeMap::new();
         for (key, answer) in disabled.into_iter().zip(answers) {
             if answer.response_if_allowed()?.is_some() {
-                enabled.insert(key.clone(), json!({ "KeyState": "Enabled" }));
+                enabled.insert(key.clone(), json!({ "KeyState": KeyState::Enabled.name() }));
             }
         }
         proof::verify(panel, proofs, &enabled).await
@@ -269,7 +270,7 @@ impl Deadlines {
 
             let problem = match after.keys.get(key) {
                 // The waiting period of a primary key begins at a time that only its Region knows.
-                None if old["KeyState"] == "PendingReplicaDeletion" => None,
+                None if key_state(old) == Some(KeyState::PendingReplicaDeletion) => None,
                 None => (Due::of(&old["DeletionDate"], now_ms) == Due::NotYet).then_some("was deleted before its time"),
                 Some(remaining) if remaining != aliases => Some("has other aliases than before, without a request"),
                 Some(_) => problem_of_remaining_key(old, new, now_ms),
@@ -291,7 +292,7 @@ impl Deadlines {
 /// Returns what is wrong with a key that has survived an advance of the clock to `now_ms`, if anything is.
 fn problem_of_remaining_key(old: &Value, new: &Value, now_ms: u64) -> Option<&'static str> {
     let due = |member: &str| Due::of(&old[member], now_ms);
-    let [was_enabled, is_enabled] = [old, new].map(|details| details["KeyState"] == "Enabled");
+    let [was_enabled, is_enabled] = [old, new].map(|details| key_state(details) == Some(KeyState::Enabled));
 
     if due("DeletionDate") == Due::Past {
         return Some("still exists after its deletion date");
@@ -299,7 +300,7 @@ fn problem_of_remaining_key(old: &Value, new: &Value, now_ms: u64) -> Option<&'s
     if is_enabled && due("ValidTo") == Due::Past {
         return Some("is still enabled after its material has expired");
     }
-    if was_enabled && !is_enabled && due("ValidTo") == Due::NotYet && new["KeyState"] != "Unavailable" {
+    if was_enabled && !is_enabled && due("ValidTo") == Due::NotYet && key_state(new) != Some(KeyState::Unavailable) {
         return Some("is no longer enabled, without a reason");
     }
 
@@ -325,7 +326,7 @@ fn problem_of_remaining_key(old: &Value, new: &Value, now_ms: u64) -> Option<&'s
 
 /// Describes the state and the dates of a key.
 fn summary(details: &Value) -> String {
-    let Some(state) = details["KeyState"].as_str() else {
+    let Some(state) = key_state(details) else {
         return "no deadline".to_owned();
     };
     let dates = ["DeletionDate", "ValidTo", "NextRotationDate"]

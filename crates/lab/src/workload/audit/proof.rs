@@ -6,15 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::Operation::{self, *};
-use keyrum_types::account_of;
+use keyrum_types::{KeyState, account_of};
 use serde_json::{Value, json};
 
 use super::panel::{Panel, Question};
 use super::{KeyName, key_id};
 use crate::state_checks::Finding;
-
-/// The states in which a key must reject every use.
-const UNUSABLE_STATES: [&str; 4] = ["Disabled", "PendingDeletion", "PendingReplicaDeletion", "PendingImport"];
+use crate::workload::key_state;
 
 /// A request that must succeed wherever its key is enabled.
 pub(crate) struct Proof {
@@ -32,27 +30,29 @@ impl Proof {
     /// Returns the proof for the result of a successful call in a Region, if the operation has one.
     pub(crate) fn of(region: usize, operation: &str, input: &Value, response: &Value) -> Option<Self> {
         let known = |member: &'static str, value: &Value| (!value.is_null()).then(|| (member, value.clone()));
-        let decrypt = |blob: &str, context: &str, algorithm: &str, plaintext: &Value| {
-            let request = json!({
-                "CiphertextBlob": response[blob],
-                "EncryptionContext": input[context],
-                "EncryptionAlgorithm": input[algorithm],
-            });
-            (Decrypt, request, known("Plaintext", plaintext))
+        // A member that the call lacks is null, and is removed from the request below.
+        let decrypt = |context: &Value, algorithm: &Value| {
+            let blob = &response["CiphertextBlob"];
+            json!({ "CiphertextBlob": blob, "EncryptionContext": context, "EncryptionAlgorithm": algorithm })
         };
-        let data_key = |blob: &str, plaintext: &str| decrypt(blob, "EncryptionContext", "", &response[plaintext]);
+        let decrypt_data_key =
+            |blob: &str| json!({ "CiphertextBlob": response[blob], "EncryptionContext": input["EncryptionContext"] });
 
         let (operation, mut request, expected) = match Operation::from_name(operation)? {
-            Encrypt => decrypt("CiphertextBlob", "EncryptionContext", "EncryptionAlgorithm", &input["Plaintext"]),
-            ReEncrypt => decrypt(
-                "CiphertextBlob",
-                "DestinationEncryptionContext",
-                "DestinationEncryptionAlgorithm",
-                &Value::Null,
-            ),
-            GenerateDataKey | GenerateDataKeyWithoutPlaintext => data_key("CiphertextBlob", "Plaintext"),
+            Encrypt => {
+                let request = decrypt(&input["EncryptionContext"], &input["EncryptionAlgorithm"]);
+                (Decrypt, request, known("Plaintext", &input["Plaintext"]))
+            }
+            ReEncrypt => {
+                let context = &input["DestinationEncryptionContext"];
+                (Decrypt, decrypt(context, &input["DestinationEncryptionAlgorithm"]), None)
+            }
+            GenerateDataKey | GenerateDataKeyWithoutPlaintext => {
+                (Decrypt, decrypt_data_key("CiphertextBlob"), known("Plaintext", &response["Plaintext"]))
+            }
             GenerateDataKeyPair | GenerateDataKeyPairWithoutPlaintext => {
-                data_key("PrivateKeyCiphertextBlob", "PrivateKeyPlaintext")
+                let request = decrypt_data_key("PrivateKeyCiphertextBlob");
+                (Decrypt, request, known("Plaintext", &response["PrivateKeyPlaintext"]))
             }
             Sign => {
                 let request = json!({
@@ -97,6 +97,17 @@ impl Proof {
     }
 }
 
+/// Returns whether a key with this metadata is unusable. A deleted key has null.
+fn rejects_every_use(metadata: &Value) -> bool {
+    use KeyState::*;
+    match key_state(metadata) {
+        Some(Disabled | PendingDeletion | PendingReplicaDeletion | PendingImport) => true,
+        // `Creating` and `Unavailable` may end at any time, and an `Updating` key works.
+        Some(Enabled | Creating | Unavailable | Updating) => false,
+        None => metadata.is_null(),
+    }
+}
+
 /// Requires every proof of each enabled key to succeed, and one of each unusable key to fail. `keys` has their
 /// metadata, which is null for a deleted key.
 pub(super) async fn verify(
@@ -111,9 +122,8 @@ pub(super) async fn verify(
 
     let mut cases = Vec::new();
     for (key, metadata) in keys {
-        let is_enabled = metadata["KeyState"] == "Enabled";
-        let is_unusable = metadata.is_null() || UNUSABLE_STATES.iter().any(|state| metadata["KeyState"] == *state);
-        let count = if is_enabled { usize::MAX } else { usize::from(is_unusable) };
+        let is_enabled = key_state(metadata) == Some(KeyState::Enabled);
+        let count = if is_enabled { usize::MAX } else { usize::from(rejects_every_use(metadata)) };
         let own = proofs_by_key.get(key.id.as_str()).into_iter().flatten().filter(|proof| proof.applies_to(key));
         cases.extend(own.take(count).map(|proof| (key, *proof, is_enabled)));
     }
@@ -123,11 +133,12 @@ pub(super) async fn verify(
     for ((key, proof, is_enabled), answer) in cases.into_iter().zip(answers) {
         match (answer.outcome.response(), is_enabled) {
             (Some(_), false) => {
-                let state = keys[key]["KeyState"].as_str().unwrap_or("deleted");
+                let state = key_state(&keys[key]).map_or("deleted", KeyState::name);
                 return Err(answer.finding(format_args!("succeeded, although the key is {state}")));
             }
             (Some(response), true) => {
-                if let Some((member, _)) = proof.expected.as_ref().filter(|(member, value)| response[*member] != *value)
+                if let Some((member, value)) = &proof.expected
+                    && response[*member] != *value
                 {
                     return Err(answer.finding(format_args!("returned the wrong {member} for an earlier result")));
                 }
@@ -135,7 +146,7 @@ pub(super) async fn verify(
             (None, true) if !answer.is_denial() && !expired.contains(key) => {
                 // The only excuse is that the key's material has expired since the key was described.
                 let again = panel.ask(vec![key.question(DescribeKey, json!({}))]).await?;
-                if again[0].response()?["KeyMetadata"]["KeyState"] == "Enabled" {
+                if key_state(&again[0].response()?["KeyMetadata"]) == Some(KeyState::Enabled) {
                     let outcome = &answer.outcome;
                     return Err(answer.finding(format_args!("fails for a result of this enabled key: {outcome}")));
                 }

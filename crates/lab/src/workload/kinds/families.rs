@@ -9,14 +9,14 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
-use keyrum_types::Operation;
+use keyrum_types::{KeyState, Operation};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{primary_moves, sessions};
 use crate::experiment::Outcome;
-use crate::workload::Worker;
 use crate::workload::client::WorkloadClient;
+use crate::workload::{Worker, key_state};
 
 /// The number of its newest keys that a client works on. The number is small, so that each key gets many requests.
 const KEYS_IN_USE: usize = 3;
@@ -200,9 +200,9 @@ impl Family {
                 let key = &response["KeyMetadata"];
                 self.primary =
                     region_index(&key["MultiRegionConfiguration"]["PrimaryKey"]["Region"]).unwrap_or(self.primary);
-                self.members[request_region] = match key["KeyState"].as_str() {
-                    Some("Disabled") => KnownState::Disabled,
-                    Some("PendingDeletion" | "PendingReplicaDeletion") => KnownState::Deleting,
+                self.members[request_region] = match key_state(key) {
+                    Some(KeyState::Disabled) => KnownState::Disabled,
+                    Some(KeyState::PendingDeletion | KeyState::PendingReplicaDeletion) => KnownState::Deleting,
                     _ => KnownState::Usable,
                 };
             }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use keyrum_types::Operation;
+use keyrum_types::{KeyState, Operation};
 use keyrum_xks::{
     MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD, MOCK_PRIVATE_PROXY_HOST, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST,
     MOCK_PROXY_PATH,
@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::experiment::Outcome;
 use crate::state_checks::Finding;
-use crate::workload::Worker;
 use crate::workload::client::WorkloadClient;
 use crate::workload::worker::LATE_APPLY_MAX;
+use crate::workload::{Worker, key_state};
 
 const CHECK: &str = "key-stores";
 
@@ -499,11 +499,11 @@ impl StoreClient<'_> {
         let Key { id, store, .. } = &self.keys[key];
         let id = id.clone();
         let must_be_unavailable = self.stores[*store].is_disconnected && self.client.has_strong_reads();
-        if let Outcome::Done(response) = self.call(Operation::DescribeKey, json!({ "KeyId": id })).await {
-            let state = &response["KeyMetadata"]["KeyState"];
-            if must_be_unavailable && state == "Enabled" {
-                self.report(format_args!("key {id} is {state} while its custom key store is disconnected"));
-            }
+        if let Outcome::Done(response) = self.call(Operation::DescribeKey, json!({ "KeyId": id })).await
+            && must_be_unavailable
+            && key_state(&response["KeyMetadata"]) == Some(KeyState::Enabled)
+        {
+            self.report(format_args!("key {id} is \"Enabled\" while its custom key store is disconnected"));
         }
     }
 

@@ -4,13 +4,13 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use keyrum_types::Operation;
+use keyrum_types::{KeyState, Operation};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::experiment::Outcome;
 use crate::workload::client::WorkloadClient;
-use crate::workload::{Phase, SharedState};
+use crate::workload::{Phase, SharedState, key_state};
 
 /// The interval at which a new replica is polled until it is enabled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -26,7 +26,9 @@ pub(crate) async fn replicate_everywhere(client: &mut WorkloadClient, key: &str,
         for _ in (0..POLLS_MAX).take_while(|_| phase.get() == Phase::Load) {
             let input = json!({ "KeyId": key });
             let outcome = client.call_in(region, Operation::DescribeKey, input).await;
-            if matches!(&outcome, Outcome::Done(response) if response["KeyMetadata"]["KeyState"] == "Enabled") {
+            if let Some(response) = outcome.response()
+                && key_state(&response["KeyMetadata"]) == Some(KeyState::Enabled)
+            {
                 break;
             }
             sleep(POLL_INTERVAL).await;
@@ -83,7 +85,7 @@ pub(crate) async fn final_reads(client: &mut WorkloadClient, key_input: Value) -
         };
         client.call_until_definite(region, Operation::GetKeyRotationStatus, key_input.clone()).await;
         client.call_until_definite(region, Operation::ListKeyRotations, list_input.clone()).await;
-        if key["KeyMetadata"]["KeyState"] == "Enabled" {
+        if key_state(&key["KeyMetadata"]) == Some(KeyState::Enabled) {
             enabled.push(region);
         }
     }
