@@ -9,12 +9,13 @@ use keyrum_control::Failure;
 use keyrum_lab::experiment::{CheckResult, Experiment};
 use keyrum_lab::left_behind;
 use keyrum_lab::script::interpreter::ScriptRun;
-use keyrum_lab::script::{ControlRequests, ScenarioClock};
+use keyrum_lab::script::{ControlRequest, ControlRequests, ScenarioClock};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_lab::workload::{ClientProgress, Phase, WorkloadContext};
 use keyrum_runtime::World;
 use keyrum_terminal::output;
+use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::POLL_INTERVAL;
@@ -22,6 +23,7 @@ use crate::fault_schedule::FaultSchedule;
 use crate::inject::ScenarioInjector;
 use crate::observer::Observations;
 use crate::program::{Program, ProgramResult};
+use crate::recovery::{Procedure, Recovery};
 
 /// How long the clients may take to finish their last calls and become idle (*quiesce*). A call takes up to 9 s, and
 /// after another 5 s it is certain whether the call was applied.
@@ -41,6 +43,7 @@ pub(crate) struct ActiveRun {
     pub(crate) client_progress: Vec<Rc<ClientProgress>>,
     pub(crate) script: Option<(Rc<ScriptRun>, ControlRequests)>,
     pub(crate) injector: ScenarioInjector,
+    pub(crate) recovery: Rc<Recovery>,
     pub(crate) program: Option<Program>,
     pub(crate) program_limit: Duration,
     pub(crate) cluster_access: ClusterAccess,
@@ -100,7 +103,7 @@ impl ActiveRun {
         let client_progress = &self.client_progress;
         // Builds a condition for `wait_until_ready` that holds once `is_done` is true for every client.
         let all_clients = |is_done: fn(&ClientProgress) -> bool| {
-            move || {
+            async move || {
                 if client_progress.iter().all(|progress| is_done(progress)) {
                     None
                 } else {
@@ -112,9 +115,7 @@ impl ActiveRun {
         let idle_since_us = recorder.now_us();
         let recovered = match (self.injector.cleanup_errors(), quiesced) {
             (Some(error), _) => Err(error),
-            (None, Ok(())) => {
-                wait_until_ready(self.recovery_timeout, || self.observations.final_state_blocker(idle_since_us)).await
-            }
+            (None, Ok(())) => self.wait_until_healed(idle_since_us).await,
             (None, timed_out) => timed_out,
         };
         if let Err(cause) = recovered {
@@ -211,19 +212,46 @@ impl ActiveRun {
             sleep(pause).await;
             return Ok(());
         };
-        if let Ok(Some((request, reply))) = timeout(pause, requests.recv()).await {
-            let result = self.injector.execute_script_request(request, schedule, now).await;
-            let _ = reply.send(result.map_err(|failure| failure.to_string()));
+        let Ok(Some((request, reply))) = timeout(pause, requests.recv()).await else {
+            return Ok(());
+        };
+        match request {
+            ControlRequest::Backup => self.recovery.start(Procedure::Backup, reply),
+            ControlRequest::Reconcile(region) => self.recovery.start(Procedure::Reconcile(region), reply),
+            ControlRequest::Restore { backup, regions } => {
+                let result = self.recovery.restore(&mut self.injector, backup, &regions).await;
+                let _ = reply.send(result.map(Value::from).map_err(|failure| failure.to_string()));
+            }
+            request => {
+                let result = self.injector.execute_script_request(request, schedule, now).await;
+                let _ = reply.send(result.map_err(|failure| failure.to_string()));
+            }
         }
         Ok(())
+    }
+
+    /// Waits until the cluster has recovered from the faults and from any restore, and its final state has been observed.
+    async fn wait_until_healed(&self, idle_since_us: u64) -> Result<(), String> {
+        let (limit, observations) = (self.recovery_timeout, &self.observations);
+        if !self.recovery.has_restored() {
+            return wait_until_ready(limit, async || observations.final_state_blocker(idle_since_us)).await;
+        }
+
+        let leaderless = async || (!observations.has_all_leaders()).then(|| "a Region has no leader".to_owned());
+        wait_until_ready(limit, leaderless).await?;
+        self.recovery.reconcile_remaining().await?;
+        wait_until_ready(limit, async || self.recovery.check_regions_agree().await.err()).await?;
+
+        let agreed_us = self.context.recorder.now_us();
+        wait_until_ready(limit, async || observations.final_state_blocker(agreed_us)).await
     }
 }
 
 /// Polls `blocker` until it returns `None`. If that takes longer than `limit`, fails with the last reason that it
 /// returned.
-async fn wait_until_ready(limit: Duration, blocker: impl Fn() -> Option<String>) -> Result<(), String> {
+async fn wait_until_ready(limit: Duration, blocker: impl AsyncFn() -> Option<String>) -> Result<(), String> {
     let deadline = Instant::now() + limit;
-    while let Some(reason) = blocker() {
+    while let Some(reason) = blocker().await {
         if Instant::now() > deadline {
             return Err(format!("{reason} (timed out after {} s)", limit.as_secs()));
         }

@@ -12,6 +12,7 @@
 
 mod apply;
 mod clear;
+mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -74,6 +75,15 @@ enum Undo {
 }
 
 impl Undo {
+    /// Returns the nodes that do not run until this action.
+    fn stopped_nodes(&self) -> &[NodeName] {
+        match self {
+            Self::Restart(nodes) | Self::Resume(nodes) | Self::RestorePower(PowerCut { nodes, .. }) => nodes,
+            Self::Replace(node) => std::slice::from_ref(node),
+            Self::ClearParts { .. } | Self::ClearKeyStore(_) => &[],
+        }
+    }
+
     /// Returns the fault numbers of all parts that this action clears.
     fn fault_numbers(&self) -> Vec<u64> {
         match self {
@@ -98,7 +108,6 @@ struct PowerCut {
 /// Injects and clears the faults of one run, and records a [`FaultWindow`] for each.
 pub(crate) struct ScenarioInjector {
     data_dir: PathBuf,
-
     recorder: Recorder,
     observations: Observations,
     /// The API faults of the endpoint that the clients call.
@@ -114,7 +123,8 @@ pub(crate) struct ScenarioInjector {
     seed: u64,
     /// The errors that occurred while faults were cleared, such as a node that failed to restart after a power loss.
     cleanup_errors: Vec<String>,
-
+    /// The nodes whose data is being restored. The end of a fault must not start them.
+    restoring: Vec<NodeName>,
     /// The indexes in `windows` of the power losses.
     power_losses: BTreeSet<usize>,
 }
@@ -140,7 +150,7 @@ impl ScenarioInjector {
             rng: SeededRng::new(seed, "torn writes"),
             seed,
             cleanup_errors: Vec::new(),
-
+            restoring: Vec::new(),
             power_losses: BTreeSet::new(),
         }
     }
@@ -259,12 +269,11 @@ impl ScenarioInjector {
                 let status = observer::node_status(&self.data_dir, &node).await;
                 return Ok(member.value(status.as_ref())?);
             }
-            ControlRequest::AwaitEvent(..)
-            | ControlRequest::Inspect(_)
-            | ControlRequest::Backup
-            | ControlRequest::Restore { .. }
-            | ControlRequest::Reconcile(_) => {
+            ControlRequest::AwaitEvent(..) | ControlRequest::Inspect(_) => {
                 unreachable!("the parser accepts these only for a simulation")
+            }
+            ControlRequest::Backup | ControlRequest::Restore { .. } | ControlRequest::Reconcile(_) => {
+                unreachable!("`Recovery` executes these")
             }
         }
         Ok(Value::Null)
@@ -323,20 +332,10 @@ impl ScenarioInjector {
         window.is_holding_partition = self.packets.is_none() && !window.cut_links.is_empty() && !is_stall;
         let applied = self.apply(plan_index, &injector, effects, fault.is_rule).await;
         // These faults end only after the kill. Otherwise a partitioned leader could reach its quorum in between.
-        for (ended_index, effects) in ended_by_kill {
-            let window_index = self.active[&ended_index].0;
-            self.end_or_report(ended_index).await;
-            let recorded = &mut self.windows[window_index].effects;
-            *recorded = Some(effects).max(*recorded);
-        }
+        self.end_killed(ended_by_kill).await;
         let undos = applied?;
         for undo in &undos {
-            let stopped = match undo {
-                Undo::Restart(nodes) | Undo::Resume(nodes) => &nodes[..],
-                Undo::Replace(node) => std::slice::from_ref(node),
-                Undo::RestorePower(power_cut) => &power_cut.nodes[..],
-                Undo::ClearParts { .. } | Undo::ClearKeyStore(_) => &[],
-            };
+            let stopped = undo.stopped_nodes();
             // Record the stop immediately, because a script's next line may need the leader before the observer
             // polls again.
             stopped.iter().for_each(|node| self.observations.record_status(node, None, self.recorder.now_us()));
@@ -395,6 +394,16 @@ impl ScenarioInjector {
             }
         }
         ended
+    }
+
+    /// Ends the faults that [`Self::faults_ended_by`] returned, with the effect counts that they had then.
+    async fn end_killed(&mut self, ended: Vec<(usize, u64)>) {
+        for (plan_index, effects) in ended {
+            let window_index = self.active[&plan_index].0;
+            self.end_or_report(plan_index).await;
+            let recorded = &mut self.windows[window_index].effects;
+            *recorded = Some(effects).max(*recorded);
+        }
     }
 
     /// Sends a request about one node to the supervisor. Kills and pauses are registered as the lab's own, so that they

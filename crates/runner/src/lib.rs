@@ -29,6 +29,7 @@ pub mod program;
 mod program_faults;
 pub mod program_output;
 pub mod recording_endpoint;
+mod recovery;
 mod region_logs;
 mod replay;
 pub mod sweep;

@@ -28,8 +28,9 @@ use crate::packets::PacketFilter;
 use crate::processes::{self, Cluster};
 use crate::program::Program;
 use crate::program_faults::{Author, ProgramFaults};
+use crate::recovery::Recovery;
 use crate::replay::replay_command;
-use crate::{RunOptions, initial_state, process_mode, region_logs, topology_file};
+use crate::{RunOptions, initial_state, process_mode, topology_file};
 
 /// How long the cluster may take to recover after the last fault. A scenario with slow links or elections gets more.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,7 +66,7 @@ pub(crate) async fn run_experiment(
     };
 
     let mut experiment = testbed.record(&mut active_run, outcome);
-    experiment.logs = region_logs::read(&testbed.cluster.data_dir).await;
+    experiment.logs = active_run.recovery.checked_logs().await;
     testbed.cluster.stop().await?;
     Ok(experiment)
 }
@@ -89,6 +90,7 @@ struct Clients {
     context: WorkloadContext,
     progress: Vec<Rc<ClientProgress>>,
     script: Option<(Rc<ScriptRun>, ControlRequests)>,
+    recovery: Rc<Recovery>,
     program: Option<Program>,
 }
 
@@ -197,6 +199,10 @@ impl<'a> Testbed<'a> {
         }
         tasks.extend(script.as_ref().map(|(script, _)| Box::pin(script.clone().execute()) as ClientTask));
 
+        let deployment = self.scenario.topology.deployment();
+        let (recovery, procedures) = Recovery::new(self.cluster.data_dir.clone(), &deployment, self.recorder.clone());
+        tasks.push(procedures);
+
         let program = if self.has_program() {
             let started = Program::start(
                 self.args,
@@ -211,7 +217,7 @@ impl<'a> Testbed<'a> {
         } else {
             None
         };
-        Ok((tasks, Clients { context, progress, script, program }))
+        Ok((tasks, Clients { context, progress, script, recovery, program }))
     }
 
     /// Returns the state of a run whose load lasts for `duration`.
@@ -233,6 +239,7 @@ impl<'a> Testbed<'a> {
                 packets,
                 self.args.seed,
             ),
+            recovery: clients.recovery,
             program: clients.program,
             program_limit: program_limit.unwrap_or(DEFAULT_PROGRAM_LIMIT),
             cluster_access: self.access.clone(),
@@ -245,17 +252,13 @@ impl<'a> Testbed<'a> {
         let recorder = &self.recorder;
         let observations = &self.observations;
         let (faults_until_us, healed_at_us) = observations.recovery_times();
-        let client_findings = active_run.client_progress.iter().flat_map(|progress| progress.findings.take()).collect();
+        let lacks_random_effect = scenario.random.is_some() && !active_run.injector.has_random_effect();
         let mut experiment = Experiment {
             title: scenario.title.clone(),
             about: scenario.about.clone(),
             replay: replay_command(self.args),
             source: Some(scenario.source(self.args.seed)),
             simulated: false,
-            gaps: Vec::from_iter(
-                (scenario.random.is_some() && !active_run.injector.has_random_effect())
-                    .then(|| "no random fault took effect".to_owned()),
-            ),
             faults: active_run.injector.take_windows(),
             seeded_keys: self.access.seeded_keys.clone(),
             load_until_us: outcome.load_until_us,
@@ -268,6 +271,9 @@ impl<'a> Testbed<'a> {
             ..Experiment::default()
         };
 
+        if lacks_random_effect {
+            experiment.gaps.push("no random fault took effect".to_owned());
+        }
         experiment.gaps.extend(recorder.overflow());
         (experiment.clients, experiment.calls) = recorder.take();
         // The metrics are the application's, although a script runs beside it.
@@ -288,9 +294,12 @@ impl<'a> Testbed<'a> {
             experiment.gaps.extend(recovery_error.map(|cause| format!("{instability}: {cause}")));
         }
 
+        let mut findings = active_run.recovery.record(&mut experiment);
+        findings.extend(active_run.client_progress.iter().flat_map(|progress| progress.findings.take()));
+
         // The `program` check requires that the program's calls overlapped with one of the scenario's faults. The
         // faults that the program injected itself must not count, so they are added after the check.
-        experiment.check_results = outcome.check_results(observations, &experiment, client_findings);
+        experiment.check_results = outcome.check_results(observations, &experiment, findings);
         if let Some((script, _)) = &active_run.script {
             script.record(&mut experiment);
         }

@@ -14,6 +14,7 @@ mod hosts;
 mod packets;
 mod parity;
 mod power;
+mod recovery;
 mod run;
 mod sim;
 mod sweep;

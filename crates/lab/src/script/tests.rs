@@ -155,8 +155,6 @@ fn mistakes_with_identities_and_backups_are_rejected() {
         assert!(error.contains(expected_text), "{script}: {error}");
     }
 
-    let error = parse("b = backup", ExecutionMode::Processes { power_loss: false }).map(drop).unwrap_err();
-    assert!(error.contains("use `keyrum lab sim`"), "{error}");
     for (setting, expected_text) in [("disaster = 'log-loss'", "into the script"), ("audit = true", "with `audit`")] {
         let text = format!("title = 't'\n{setting}\nscript = \"b = backup\\nrestore $b\"");
         let error = Scenario::parse("s.toml".as_ref(), &text, ExecutionMode::Simulation).map(drop).unwrap_err();

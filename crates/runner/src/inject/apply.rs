@@ -116,7 +116,7 @@ impl ScenarioInjector {
     }
 
     /// Kills `nodes`. If one of them cannot be killed, restarts those that were.
-    async fn kill_all_or_none(&self, nodes: &[NodeName]) -> Result<(), Failure> {
+    pub(super) async fn kill_all_or_none(&self, nodes: &[NodeName]) -> Result<(), Failure> {
         for (nth, node) in nodes.iter().enumerate() {
             let kill = |node| Request::Kill { node, for_ms: None };
             if let Err(failure) = self.request_for_node(kill, node).await {

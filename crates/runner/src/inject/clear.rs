@@ -65,6 +65,7 @@ impl ScenarioInjector {
                     self.request_for_node(|node| Request::Resume { node }, &node).await?;
                 }
             }
+            Undo::Replace(node) if self.restoring.contains(&node) => {}
             Undo::Replace(node) => self.restart_or_replace(&node).await?,
             Undo::ClearKeyStore(fault_number) => {
                 let cleared = processes::injector(&self.data_dir)?.stores.clear(Some(fault_number))?;
@@ -103,7 +104,8 @@ impl ScenarioInjector {
         Ok(())
     }
 
-    /// Returns those of `nodes` that are still members of their group, and that no other active fault keeps down.
+    /// Returns those of `nodes` that are still members of their group, and that no other active fault and no
+    /// restore keeps down.
     pub(super) fn restartable(&self, mut nodes: Vec<NodeName>) -> Result<Vec<NodeName>, Failure> {
         let injector = processes::injector(&self.data_dir)?;
         let is_kept_down = |node: &NodeName| {
@@ -114,7 +116,7 @@ impl ScenarioInjector {
                 Undo::ClearParts { .. } | Undo::Resume(_) | Undo::ClearKeyStore(_) => false,
             })
         };
-        nodes.retain(|node| injector.nodes.contains_key(node) && !is_kept_down(node));
+        nodes.retain(|node| injector.nodes.contains_key(node) && !is_kept_down(node) && !self.restoring.contains(node));
         Ok(nodes)
     }
 

@@ -1,4 +1,4 @@
-//! Executes the lines `backup`, `restore` and `reconcile`. The simulator does the work, and records what is lost.
+//! Executes the lines `backup`, `restore` and `reconcile`. The simulator or the runner does the work, and records what is lost.
 
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ impl ScriptClient<'_> {
     pub(super) async fn restore(&self, backup: &str, regions: &[usize]) -> Result<(Value, LineResult), LineError> {
         let number = self.variables.get(backup).and_then(Value::as_u64).expect("the parser has checked the variable");
         let request = ControlRequest::Restore { backup: number as usize, regions: regions.to_vec() };
-        let undone = self.run.request_control(request).await.map_err(LineError::Untested)?;
+        let undone = self.run.request_control_without_limit(request).await.map_err(LineError::Untested)?;
 
         for region in regions {
             self.await_leader(*region).await?;

@@ -1,7 +1,6 @@
 //! Parses the lines `backup`, `restore` and `reconcile`.
 
 use super::{Parser, usage};
-use crate::scenario::ExecutionMode;
 use crate::script::Action;
 use crate::script::values::VariableType;
 
@@ -9,9 +8,6 @@ impl Parser<'_> {
     /// Parses a line that begins with one of the three words.
     pub(super) fn parse_recovery(&self, words: &[&str]) -> Result<Action, String> {
         let keyword = words[0];
-        if self.execution_mode != ExecutionMode::Simulation {
-            return Err(format!("only a simulation has `{keyword}`; use `keyrum lab sim`"));
-        }
         if self.is_in_clients() {
             return Err(format!("`{keyword}` cannot be used inside `clients`"));
         }

@@ -6,11 +6,13 @@
 //! keys.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use keyrum_consensus::StateImage;
 use keyrum_crypto::KeyFileError;
 use keyrum_peers::{NodeName, certs};
+use keyrum_store::{RealDisk, Store, StoreConfig};
 use keyrum_types::{Entropy, Region, hex};
 
 use super::copy::{CancelFlag, ORIGINAL_MANIFEST, not_copied, staging_path};
@@ -131,28 +133,27 @@ impl ClusterImage {
                 fs::rename(&key_file, key_file.with_extension("key.foreign")).map_err(not_copied(&key_file))?;
             }
 
-            // Give each of the Region's nodes a file with the Region's state.
-            let mut previous: Option<PathBuf> = None;
-            for node in data_dir.nodes().iter().filter(|node| node.region == *region) {
-                let path = data_dir.restored_state_file(node);
-                // Link to the previous node's file, or write a copy if the file system has no hard links.
-                let is_linked = previous.as_ref().is_some_and(|previous| fs::hard_link(previous, &path).is_ok());
-                if !is_linked {
-                    let encryption_key = None;
-                    write_archive(
-                        &path,
-                        &data_dir.manifest,
-                        &FileList::default(),
-                        vec![(region, state)],
-                        encryption_key,
-                        cancel,
-                    )?;
-                }
-                files::sync_dir(&data_dir.node_dir(node)).map_err(not_copied(&path))?;
-                previous = Some(path);
-            }
+            write_initial_state(data_dir, region, state, cancel)?;
         }
         Ok(())
+    }
+
+    /// Takes one Region of the original cluster back to this backup, as putting back an old copy of its directory
+    /// would. All of the Region's nodes must be stopped, and have their data in `data_dir`.
+    pub fn restore_region(&self, data_dir: &DataDir, region: &Region) -> Result<(), DataError> {
+        let state = self.states.get(region).ok_or_else(|| DataError::NoSuchRegion { region: region.clone() })?;
+        self.files.write(&data_dir.root, |path| path.starts_with(region.as_str()))?;
+
+        for node in data_dir.nodes().iter().filter(|node| node.region == *region) {
+            let store = data_dir.store(node);
+            for path in [&data_dir.last_start_file(node), &data_dir.restored_state_file(node), &store] {
+                files::remove_all(path).map_err(io_at(path))?;
+            }
+            // The manifest says that the node has started, so it would not start without a store.
+            let created = Store::open(RealDisk::shared(), &store, StoreConfig::default());
+            created.map_err(|error| io_at(&store)(io::Error::other(error.to_string())))?;
+        }
+        write_initial_state(data_dir, region, state, &CancelFlag::default())
     }
 
     /// Restores the CA from this backup into the data directory of the original cluster, and issues the certificates
@@ -189,4 +190,33 @@ impl ClusterImage {
         data_dir.ensure_certs_of(&nodes)?;
         Ok(nodes)
     }
+}
+
+/// Gives each of a Region's nodes a file with the state that it installs at its next start.
+fn write_initial_state(
+    data_dir: &DataDir,
+    region: &Region,
+    state: &StateImage,
+    cancel: &CancelFlag,
+) -> Result<(), DataError> {
+    let mut previous: Option<PathBuf> = None;
+    for node in data_dir.nodes().iter().filter(|node| node.region == *region) {
+        let path = data_dir.restored_state_file(node);
+        // Link to the previous node's file, or write a copy if the file system has no hard links.
+        let is_linked = previous.as_ref().is_some_and(|previous| fs::hard_link(previous, &path).is_ok());
+        if !is_linked {
+            let encryption_key = None;
+            write_archive(
+                &path,
+                &data_dir.manifest,
+                &FileList::default(),
+                vec![(region, state)],
+                encryption_key,
+                cancel,
+            )?;
+        }
+        files::sync_dir(&data_dir.node_dir(node)).map_err(not_copied(&path))?;
+        previous = Some(path);
+    }
+    Ok(())
 }
