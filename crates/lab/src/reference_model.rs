@@ -256,6 +256,8 @@ impl Model {
 
     /// Chooses a time shortly before or after a deadline, so that one that is off by an hour shows.
     fn draw_interlude(&mut self) -> Interlude {
+        const BEFORE_DEADLINE_PERCENT: u64 = 30;
+
         let now = self.now();
         let mut deadlines = Vec::from_iter(self.keys.iter().flat_map(key::Key::deadlines).filter(|at| *at > now));
         deadlines.sort_unstable();
@@ -272,7 +274,7 @@ impl Model {
 
         let mut target = if near.is_empty() {
             now
-        } else if self.rng.percent(30) {
+        } else if self.rng.percent(BEFORE_DEADLINE_PERCENT) {
             self.rng.pick(&near) - 50 * MINUTE_MS
         } else {
             self.rng.pick(&near) + 5 * MINUTE_MS

@@ -51,7 +51,9 @@ impl SeededRng {
 
     /// Returns a random element, usually one of the last few, or `None` if the slice is empty.
     pub(crate) fn pick_recent<T: Clone>(&mut self, choices: &[T]) -> Option<T> {
-        let skipped = if self.percent(85) { choices.len().saturating_sub(5) } else { 0 };
+        const RECENT_PERCENT: u64 = 85;
+
+        let skipped = if self.percent(RECENT_PERCENT) { choices.len().saturating_sub(5) } else { 0 };
         let recent = &choices[skipped..];
         (!recent.is_empty()).then(|| recent[self.index(recent.len())].clone())
     }

@@ -74,6 +74,8 @@ pub struct Swarm {
 impl Swarm {
     /// Draws the scenario of a seed. Here and in the submodules, a value that is listed twice is twice as likely.
     pub fn draw(seed: u64) -> Self {
+        const HOLD_TRANSIENT_PERCENT: u64 = 15;
+
         let rng = &mut SeededRng::new(seed, "swarm");
         let focus = Focus::of(seed);
         let cluster = focus.draw_cluster(rng);
@@ -112,7 +114,7 @@ impl Swarm {
             swarm.set_text("propagation_delay", rng.pick(&["100ms", "1s"]));
         }
         let has_transient_states = cluster.is_multi_region() || workloads.contains(&WorkloadKind::KeyStores);
-        if has_transient_states && !focus.is_conformance() && rng.percent(15) {
+        if has_transient_states && !focus.is_conformance() && rng.percent(HOLD_TRANSIENT_PERCENT) {
             swarm.set_text("hold_transient", "200ms");
         }
 
@@ -133,6 +135,8 @@ impl Swarm {
     }
 
     fn draw_limits(&mut self, rng: &mut SeededRng, focus: Focus, schedule: &Schedule) {
+        const EACH_LIMIT_PERCENT: u64 = 60;
+
         if schedule.needs_small_log_limit {
             self.set("log_bytes", SMALL_LOG_BYTES);
             self.set("segment_bytes", SMALL_LOG_BYTES);
@@ -147,7 +151,7 @@ impl Swarm {
             // A delivery must end between two queued messages.
             if name == "delivery_messages" && focus == Focus::Situation(Situation::Deployments) {
                 self.set(name, 1);
-            } else if rng.percent(60) {
+            } else if rng.percent(EACH_LIMIT_PERCENT) {
                 self.set(name, rng.pick(&values));
             }
         }

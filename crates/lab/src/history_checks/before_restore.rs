@@ -12,14 +12,14 @@ pub(super) fn run_checkers(experiment: &mut Experiment, restored_at_us: u64, exp
     let mut before = Experiment { final_reads_from_us: None, healed_at_us: None, ..experiment.clone() };
     before.members.retain(|observation| observation.at_us < restored_at_us);
     before.calls.retain(|call| call.start_us < restored_at_us);
-    for call in before.calls.iter_mut().filter(|call| call.end_us > Some(restored_at_us)) {
+    for call in before.calls.iter_mut().filter(|call| call.end_us.is_some_and(|end_us| end_us > restored_at_us)) {
         call.end_us = None;
         call.outcome = Outcome::Unknown(Cause::other("a backup was restored before the call completed"));
     }
     keyrum_checkers::run_checkers(&checkers(), &mut before, expected);
 
     // The lab's own probes are of no interest.
-    let later = experiment.calls.iter().filter(|call| call.end_us > Some(restored_at_us));
+    let later = experiment.calls.iter().filter(|call| call.end_us.is_some_and(|end_us| end_us > restored_at_us));
     for call in later.filter(|call| call.outcome.is_definite() && !experiment.unmeasured.contains(&call.client)) {
         let unchecked = before.unchecked.entry(call.operation.clone()).or_default();
         unchecked.responses += 1;

@@ -306,8 +306,10 @@ impl Model {
 
     /// Returns an ID, an alias or an ARN for a request's key. Another account must use an ARN.
     pub(super) fn key_name(&mut self, caller: &Caller, access: &Access<'_>) -> String {
+        const ARN_PERCENT: u64 = 40;
+
         let key = &self.keys[access.key.expect("the access is to a key")];
-        match (&access.alias, matches!(caller, Caller::Guest) || self.rng.percent(40)) {
+        match (&access.alias, matches!(caller, Caller::Guest) || self.rng.percent(ARN_PERCENT)) {
             (Some(alias), true) => format!("{}:{alias}", arn_prefix(&key.region_name)),
             (Some(alias), false) => alias.clone(),
             (None, true) => key.arn(),
@@ -321,7 +323,9 @@ impl Model {
 
     /// Returns a request that changes a key, by the root user or sometimes by a user or role.
     pub(super) fn admin_request(&mut self, key: KeyIndex, operation: Operation, input: Value) -> Request {
-        let caller = self.draw_caller_in_account(Some(key), 85);
+        const ROOT_PERCENT: u64 = 85;
+
+        let caller = self.draw_caller_in_account(Some(key), ROOT_PERCENT);
         self.request(caller, &Access::to_key(key, operation.name()), operation, input)
     }
 
@@ -344,7 +348,9 @@ impl Model {
     }
 
     async fn assume_role(&mut self, role: EntityIndex) -> Step {
-        let caller = self.draw_caller(None, 65);
+        const ROOT_PERCENT: u64 = 65;
+
+        let caller = self.draw_caller(None, ROOT_PERCENT);
         let policies = self.entities_where(|entity| entity.kind == Kind::Policy);
         let seconds = self.rng.pick(&[None, None, Some(900), Some(3_600), Some(3_601), Some(7_200)]);
         let external_id = self.rng.pick(&[None, Some("secret"), Some("secret"), Some("wrong")]);

@@ -121,6 +121,8 @@ const VARIATION_WEIGHTS: &[(VariedTerm, u64)] = &[
 impl Model {
     /// Makes one random change to the grants.
     pub(super) async fn change_grant(&mut self) -> Step {
+        const LIST_RETIRABLE_PERCENT: u64 = 25;
+
         let earlier = self.rng.pick_recent(&self.grants);
         let key = match (self.rng.weighted(CHANGE_WEIGHTS), earlier) {
             (GrantChange::Remove, Some(grant)) => self.remove_grant(&grant).await.map(|()| grant.key),
@@ -143,26 +145,33 @@ impl Model {
             }
         }?;
 
-        if self.rng.percent(25) {
+        if self.rng.percent(LIST_RETIRABLE_PERCENT) {
             self.check_retirable_grants(self.keys[key].region).await?;
         }
         if self.keys[key].exists() { self.check_grants(key).await } else { Ok(()) }
     }
 
     fn draw_terms(&mut self, key: KeyIndex) -> Terms {
+        const MAC_OPERATIONS_PERCENT: u64 = 4;
+        const EACH_OPERATION_PERCENT: u64 = 55;
+        const CONSTRAINT_PERCENT: u64 = 60;
+        const UNFITTING_CONSTRAINT_PERCENT: u64 = 4;
+
         let key_type = self.keys[key].key_type;
-        let offered = operations_for(if self.rng.percent(4) { KeyType::Mac } else { key_type });
+        let offered = operations_for(if self.rng.percent(MAC_OPERATIONS_PERCENT) { KeyType::Mac } else { key_type });
         let offered = offered.iter().chain(&["CreateGrant", "DescribeKey", "RetireGrant"]).copied();
         let mut operations = Vec::new();
         for operation in offered {
-            if self.rng.percent(55) {
+            if self.rng.percent(EACH_OPERATION_PERCENT) {
                 operations.push(operation);
             }
         }
         operations.sort_unstable();
 
         let constraint = Constraint { pairs: self.draw_context(), is_exact: self.rng.percent(50) };
-        let is_constrained = self.rng.percent(if key_type == KeyType::Symmetric { 60 } else { 4 });
+        let constraint_percent =
+            if key_type == KeyType::Symmetric { CONSTRAINT_PERCENT } else { UNFITTING_CONSTRAINT_PERCENT };
+        let is_constrained = self.rng.percent(constraint_percent);
         Terms {
             name: self.rng.pick(&[None, Some("one"), Some("two")]),
             grantee: self.draw_principal(),
@@ -184,7 +193,9 @@ impl Model {
     }
 
     async fn create_grant(&mut self, key: KeyIndex, terms: Terms) -> Step {
-        let caller = self.draw_caller(Some(key), 65);
+        const ROOT_PERCENT: u64 = 65;
+
+        let caller = self.draw_caller(Some(key), ROOT_PERCENT);
         let issuer = if matches!(caller, Caller::Guest) { Principal::Guest } else { Principal::Root };
         // Policies see the constraint as the request's encryption context.
         let context = terms.constraint.clone().map_or_default(|constraint| constraint.pairs);
@@ -220,15 +231,18 @@ impl Model {
 
     /// Revokes a grant, or retires it by its token or its ID.
     async fn remove_grant(&mut self, grant: &Grant) -> Step {
+        const REVOKE_PERCENT: u64 = 35;
+        const RETIRE_AS_GUEST_PERCENT: u64 = 60;
+
         let Grant { key, terms, is_removed, .. } = grant;
-        let request = if self.rng.percent(35) {
+        let request = if self.rng.percent(REVOKE_PERCENT) {
             let mut request = self.admin_request(*key, RevokeGrant, json!({ "GrantId": grant.id }));
             // A dry run does not look the grant up.
             let is_dry_run = self.draw_dry_run(&mut request);
             request.errors.when(*is_removed && !is_dry_run, NOT_FOUND);
             request
         } else {
-            let caller = if self.rng.percent(60) { Caller::Guest } else { Caller::Root };
+            let caller = if self.rng.percent(RETIRE_AS_GUEST_PERCENT) { Caller::Guest } else { Caller::Root };
             let principal = caller.principal();
             let may_retire = [Some(grant.issuer), terms.retiring].contains(&Some(principal))
                 || terms.grantee == principal && terms.operations.contains(&"RetireGrant");
@@ -275,13 +289,16 @@ impl Model {
 
     /// Lists a key's grants, sometimes with a filter.
     pub(super) async fn check_grants(&mut self, key: KeyIndex) -> Step {
+        const FILTER_BY_ID_PERCENT: u64 = 15;
+        const FILTER_BY_GRANTEE_PERCENT: u64 = 20;
+
         let mut request = self.root_request(key, ListGrants, json!({}));
         let id = match self.grants.iter().rfind(|grant| grant.key == key) {
-            Some(newest) if self.rng.percent(15) => Some(newest.id.clone()),
+            Some(newest) if self.rng.percent(FILTER_BY_ID_PERCENT) => Some(newest.id.clone()),
             _ => None,
         };
         let principal = self.draw_principal();
-        let grantee = self.rng.percent(20).then_some(principal);
+        let grantee = self.rng.percent(FILTER_BY_GRANTEE_PERCENT).then_some(principal);
         request.input["GrantId"] = json!(id);
         request.input["GranteePrincipal"] = json!(grantee.map(|grantee| self.principal_name(grantee)));
 
@@ -294,7 +311,9 @@ impl Model {
     }
 
     pub(super) async fn check_retirable_grants(&mut self, region: RegionIndex) -> Step {
-        let caller = if self.rng.percent(50) { Caller::Guest } else { Caller::Root };
+        const GUEST_PERCENT: u64 = 50;
+
+        let caller = if self.rng.percent(GUEST_PERCENT) { Caller::Guest } else { Caller::Root };
         let retiring = caller.principal();
         let input = json!({ "RetiringPrincipal": self.principal_name(retiring) });
         let keys = self.keys_where(|key| key.region == region);

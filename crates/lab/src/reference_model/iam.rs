@@ -160,7 +160,9 @@ impl Model {
         input: &Value,
         error: Option<&'static str>,
     ) -> Result<Option<Value>, Finding> {
-        let caller = self.draw_caller_in_account(None, 90);
+        const ROOT_PERCENT: u64 = 90;
+
+        let caller = self.draw_caller_in_account(None, ROOT_PERCENT);
         let mut errors = self.authorize_iam(&caller, action);
         errors.when(error.is_some(), error.unwrap_or_default());
         self.call_iam(&caller, action, input, &errors).await
@@ -169,9 +171,11 @@ impl Model {
     /// Makes one random change to the entities, and reads the changed one back.
     pub(super) async fn change_entity(&mut self) -> Step {
         use Kind::*;
+        const EXISTING_ENTITY_PERCENT: u64 = 88;
+
         let kind = self.rng.weighted(&[(User, 4), (Role, 3), (Group, 2), (Policy, 2), (InstanceProfile, 1)]);
         let entity = match self.pick_entity(kind) {
-            Some(entity) if self.rng.percent(88) => entity,
+            Some(entity) if self.rng.percent(EXISTING_ENTITY_PERCENT) => entity,
             _ => return self.create_entity(kind).await,
         };
 
@@ -193,6 +197,8 @@ impl Model {
     }
 
     async fn create_entity(&mut self, kind: Kind) -> Step {
+        const BOUNDARY_PERCENT: u64 = 20;
+
         let name = self.rng.pick(&NAMES);
         let path = self.rng.pick(&[None, Some(PATHS[1]), Some(PATHS[2])]);
         let can_have_boundary = matches!(kind, Kind::User | Kind::Role);
@@ -202,7 +208,7 @@ impl Model {
         let seconds = self.rng.pick(&[None, Some(7_200)]);
         let seconds = if kind == Kind::Role { seconds } else { None };
         let boundary = match self.pick_entity(Kind::Policy) {
-            Some(policy) if can_have_boundary && self.rng.percent(20) => Some(policy),
+            Some(policy) if can_have_boundary && self.rng.percent(BOUNDARY_PERCENT) => Some(policy),
             _ => None,
         };
 
@@ -277,11 +283,13 @@ impl Model {
 
     /// Deletes an entity, which must fail while it has an obstacle. Sometimes removes all obstacles and tries again.
     async fn delete_entity(&mut self, entity: EntityIndex) -> Step {
+        const GIVE_UP_PERCENT: u64 = 40;
+
         let deletion = || EntityRequest::new(entity, "Delete<Kind>", json!({}));
         let obstacles = self.obstacles(entity);
         if !obstacles.is_empty() {
             self.send_change(deletion().failing_if(true, CONFLICT)).await?;
-            if self.rng.percent(40) {
+            if self.rng.percent(GIVE_UP_PERCENT) {
                 return Ok(());
             }
         }
@@ -322,10 +330,12 @@ impl Model {
     }
 
     async fn rename(&mut self, entity: EntityIndex) -> Step {
+        const NAME_WITH_PATH_PERCENT: u64 = 50;
+
         let kind = self.entities[entity].kind;
         let path = self.rng.pick(&[None, Some(PATHS[0]), Some(PATHS[1])]);
         let name = self.rng.pick(&NAMES);
-        let name = (path.is_none() || self.rng.percent(50)).then_some(name);
+        let name = (path.is_none() || self.rng.percent(NAME_WITH_PATH_PERCENT)).then_some(name);
         let is_taken = name.and_then(|name| self.find(kind, name)).is_some_and(|other| other != entity);
 
         let change =
@@ -339,8 +349,10 @@ impl Model {
     }
 
     async fn change_boundary(&mut self, entity: EntityIndex) -> Step {
+        const PUT_PERCENT: u64 = 50;
+
         let boundary = match self.pick_entity(Kind::Policy) {
-            Some(policy) if self.rng.percent(50) => Some(policy),
+            Some(policy) if self.rng.percent(PUT_PERCENT) => Some(policy),
             _ => None,
         };
         let change = match boundary.map(|policy| self.entities[policy].arn()) {
@@ -357,13 +369,15 @@ impl Model {
     }
 
     async fn change_access_keys(&mut self, user: EntityIndex) -> Step {
+        const EXISTING_KEY_PERCENT: u64 = 75;
+
         // The key may be a deleted one, or another user's.
         let is_own = self.rng.percent(85);
         let permanent =
             self.credentials.iter().filter(|held| held.temporary.is_none() && (!is_own || held.entity == user));
         let permanent = Vec::from_iter(permanent.cloned());
         let held = match permanent.iter().rev().nth(self.rng.index(3)) {
-            Some(held) if self.rng.percent(75) => held,
+            Some(held) if self.rng.percent(EXISTING_KEY_PERCENT) => held,
             _ => return self.create_access_key(user).await,
         };
 
@@ -405,9 +419,12 @@ impl Model {
     }
 
     async fn change_link(&mut self, entity: EntityIndex, kind: Kind) -> Step {
+        const ADD_AGAIN_PERCENT: u64 = 45;
+        const ADD_PERCENT: u64 = 85;
+
         let Some(other) = self.pick_entity(kind) else { return self.create_entity(kind).await };
         let is_linked = self.entities[entity].links.contains(&other);
-        let adds = self.rng.percent(if is_linked { 45 } else { 85 });
+        let adds = self.rng.percent(if is_linked { ADD_AGAIN_PERCENT } else { ADD_PERCENT });
         let change = self
             .link_change(entity, other, if adds { LinkEdit::Add } else { LinkEdit::Remove })
             .failing_if(!adds && !is_linked && kind != Kind::Group, NO_SUCH_ENTITY)
@@ -425,8 +442,10 @@ impl Model {
     }
 
     async fn change_inline_policy(&mut self, entity: EntityIndex) -> Step {
+        const PUT_PERCENT: u64 = 70;
+
         let name = self.rng.pick(&NAMES);
-        let policy = self.rng.percent(70).then(|| self.draw_identity_policy());
+        let policy = self.rng.percent(PUT_PERCENT).then(|| self.draw_identity_policy());
         let exists = self.entities[entity].inline_policies.keys().any(|other| other.eq_ignore_ascii_case(name));
         let document = policy.as_ref().map(|policy| self.policy_document(policy).to_string());
         let action = if policy.is_some() { "Put<Kind>Policy" } else { "Delete<Kind>Policy" };

@@ -142,14 +142,19 @@ impl Model {
     }
 
     async fn import(&mut self, key: KeyIndex) -> Step {
+        const RENEW_EXPIRED_TOKEN_PERCENT: u64 = 60;
+        const TOKEN_OF_LAST_KEY_PERCENT: u64 = 5;
+        const EXPLICIT_MODEL_PERCENT: u64 = 50;
+
         let now = self.now();
         let has_expired = |parameters: &Value| parameters["ParametersValidTo"].as_f64() < date(now).as_f64();
-        if self.keys[key].import_parameters.as_ref().is_none_or(|old| has_expired(old) && self.rng.percent(60)) {
+        let old_parameters = self.keys[key].import_parameters.as_ref();
+        if old_parameters.is_none_or(|old| has_expired(old) && self.rng.percent(RENEW_EXPIRED_TOKEN_PERCENT)) {
             self.fetch_parameters(key).await?;
         }
         let last_with_token = self.keys_where(|other| other.import_parameters.is_some()).pop();
         let token_owner = match last_with_token {
-            Some(other) if self.rng.percent(5) => other,
+            Some(other) if self.rng.percent(TOKEN_OF_LAST_KEY_PERCENT) => other,
             _ => key,
         };
         let Some(parameters) = self.keys[token_owner].import_parameters.clone() else { return Ok(()) };
@@ -158,7 +163,7 @@ impl Model {
         let public_key = STANDARD.decode(text(&parameters["PublicKey"])).unwrap_or_default();
         let wrapped = wrap_for_import(&public_key, ALGORITHM, &[import.fill_byte; 32], &*self.entropy);
         let wrapped = wrapped.map_err(|_| self.finding("the wrapping key is invalid"))?;
-        let explicit_model = self.rng.percent(50).then_some("KEY_MATERIAL_EXPIRES");
+        let explicit_model = self.rng.percent(EXPLICIT_MODEL_PERCENT).then_some("KEY_MATERIAL_EXPIRES");
         let input = json!({
             "ImportToken": parameters["ImportToken"],
             "EncryptedKeyMaterial": STANDARD.encode(wrapped),

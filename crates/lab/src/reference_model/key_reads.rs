@@ -21,12 +21,14 @@ impl Model {
 
     /// Returns a key that suits a request, except sometimes or if there is none.
     pub(super) fn pick_key(&mut self, suits: impl Fn(&Key) -> bool) -> KeyIndex {
+        const SUITABLE_PERCENT: u64 = 88;
+
         if let Some(held) = self.held_key {
             return held;
         }
         let suitable = self.keys_where(|key| key.exists() && suits(key));
         match self.rng.pick_recent(&suitable) {
-            Some(key) if self.rng.percent(88) => key,
+            Some(key) if self.rng.percent(SUITABLE_PERCENT) => key,
             _ => KeyIndex(self.rng.index(self.keys.len())),
         }
     }
@@ -95,10 +97,12 @@ impl Model {
     }
 
     pub(super) async fn check_rotations(&mut self, key: KeyIndex) -> Step {
+        const ALL_MATERIAL_PERCENT: u64 = 80;
+
         let region = self.keys[key].region;
         let mut input = json!({ "KeyId": self.keys[key].id });
         let mut expected = self.keys[key].listed_versions(&self.members(key));
-        if self.rng.percent(80) {
+        if self.rng.percent(ALL_MATERIAL_PERCENT) {
             input["IncludeKeyMaterial"] = json!("ALL_KEY_MATERIAL");
         } else {
             expected.retain(|version| !version["RotationDate"].is_null());
@@ -109,6 +113,8 @@ impl Model {
 
     /// Checks the state and the material of a key in all Regions, after a change that may concern them all.
     pub(super) async fn check_family(&mut self, key: KeyIndex) -> Step {
+        const READ_MATERIAL_PERCENT: u64 = 50;
+
         if self.held_key.is_some() {
             return self.check_metadata(key).await;
         }
@@ -117,7 +123,7 @@ impl Model {
         for member in self.family(key) {
             self.check_metadata(member).await?;
             // These reads are the most frequent, and a difference usually lasts until the next.
-            if self.keys[member].is_symmetric() && self.rng.percent(50) {
+            if self.keys[member].is_symmetric() && self.rng.percent(READ_MATERIAL_PERCENT) {
                 self.check_material(member).await?;
             }
         }
@@ -126,9 +132,11 @@ impl Model {
 
     /// Reads every key, and the details of some. After the last round, it reads all details.
     pub(super) async fn check_all_keys(&mut self) -> Step {
+        const READ_DETAILS_PERCENT: u64 = 30;
+
         for key in self.keys_where(|_| true) {
             self.check_metadata(key).await?;
-            if self.keys[key].exists() && (self.rounds == ROUNDS || self.rng.percent(30)) {
+            if self.keys[key].exists() && (self.rounds == ROUNDS || self.rng.percent(READ_DETAILS_PERCENT)) {
                 self.check_tags(key).await?;
                 self.check_policy(key).await?;
                 self.check_grants(key).await?;

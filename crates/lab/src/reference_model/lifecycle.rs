@@ -77,17 +77,21 @@ impl Model {
 
     /// Draws the settings of a new key or replica, and adds those that are not the default to its request.
     pub(super) fn draw_settings(&mut self, input: &mut Value) -> Settings {
+        const DESCRIPTION_PERCENT: u64 = 50;
+        const TAGS_PERCENT: u64 = 50;
+        const POLICY_PERCENT: u64 = 40;
+
         let mut settings =
             Settings { description: String::new(), tags: BTreeMap::new(), policy: vec![Statement::delegation()] };
-        if self.rng.percent(50) {
+        if self.rng.percent(DESCRIPTION_PERCENT) {
             settings.description = self.draw_description();
             input["Description"] = json!(settings.description);
         }
-        if self.rng.percent(50) {
+        if self.rng.percent(TAGS_PERCENT) {
             settings.tags = self.draw_tags();
             input["Tags"] = tag_list(&settings.tags);
         }
-        if self.rng.percent(40) {
+        if self.rng.percent(POLICY_PERCENT) {
             settings.policy = self.draw_key_policy();
             input["Policy"] = json!(self.policy_document(&settings.policy).to_string());
         }
@@ -96,25 +100,36 @@ impl Model {
 
     pub(super) async fn create_key(&mut self) -> Step {
         use KeyType::*;
+        const IMPORTED_PERCENT: u64 = 5;
+        const SYMMETRIC_PERCENT: u64 = 45;
+        const MULTI_REGION_PERCENT: u64 = 85;
+        const MULTI_REGION_IN_ONE_REGION_PERCENT: u64 = 15;
+        const DEPRECATED_SPEC_MEMBER_PERCENT: u64 = 20;
+        const EXPLICIT_DEFAULT_PERCENT: u64 = 30;
+
         let regions = self.region_count();
         let wants_import = self.topics.contains(&Topic::Imports) && self.keys.iter().all(|key| !key.is_imported);
-        let is_imported = wants_import || self.rng.percent(5);
-        let is_symmetric = is_imported || self.keys.len() < 2 || self.rng.percent(45);
+        let is_imported = wants_import || self.rng.percent(IMPORTED_PERCENT);
+        let is_symmetric = is_imported || self.keys.len() < 2 || self.rng.percent(SYMMETRIC_PERCENT);
         let key_type = if is_symmetric { Symmetric } else { self.rng.pick(&[Mac, Signing, Agreement, Encapsulation]) };
-        let is_multi_region = self.rng.percent(if regions > 1 { 85 } else { 15 });
+        let is_multi_region =
+            self.rng.percent(if regions > 1 { MULTI_REGION_PERCENT } else { MULTI_REGION_IN_ONE_REGION_PERCENT });
 
         // The options that have their default values are sometimes omitted.
         let (spec, usage) = key_type.spec_and_usage();
         let mut input = json!({});
-        let spec_member =
-            if key_type != Encapsulation && self.rng.percent(20) { "CustomerMasterKeySpec" } else { "KeySpec" };
+        let spec_member = if key_type != Encapsulation && self.rng.percent(DEPRECATED_SPEC_MEMBER_PERCENT) {
+            "CustomerMasterKeySpec"
+        } else {
+            "KeySpec"
+        };
         for (member, value, is_default) in [
             (spec_member, json!(spec), is_symmetric),
             ("KeyUsage", json!(usage), is_symmetric),
             ("Origin", json!(if is_imported { "EXTERNAL" } else { "AWS_KMS" }), !is_imported),
             ("MultiRegion", json!(is_multi_region), !is_multi_region),
         ] {
-            if !is_default || self.rng.percent(30) {
+            if !is_default || self.rng.percent(EXPLICIT_DEFAULT_PERCENT) {
                 input[member] = value;
             }
         }
@@ -153,6 +168,8 @@ impl Model {
 
     /// Makes one random change to a key.
     pub(super) async fn change_key(&mut self) -> Step {
+        const EXCEED_ROTATION_LIMIT_PERCENT: u64 = 5;
+
         let primaries = self.keys.iter().filter(|key| key.exists() && !key.is_replica).count();
         let has_room = primaries < KEYS_MAX && self.held_key.is_none();
         match self.rng.weighted(CHANGE_WEIGHTS) {
@@ -169,7 +186,8 @@ impl Model {
             KeyChange::RotationSchedule => self.change_schedule().await,
             KeyChange::Rotate => {
                 let key = self.pick_key(|key| key.is_symmetric() && !key.is_replica);
-                let times = if self.rng.percent(5) { ON_DEMAND_ROTATIONS_MAX + 1 } else { 1 };
+                let times =
+                    if self.rng.percent(EXCEED_ROTATION_LIMIT_PERCENT) { ON_DEMAND_ROTATIONS_MAX + 1 } else { 1 };
                 self.rotate(key, times).await
             }
             KeyChange::InvalidRequest => self.send_invalid_request().await,
@@ -240,13 +258,15 @@ impl Model {
     }
 
     async fn tag(&mut self) -> Step {
+        const FILL_QUOTA_PERCENT: u64 = 15;
+
         let key = self.pick_key(|_| true);
         let mut added = self.draw_tags();
         let mut tags = self.keys[key].tags.clone();
         tags.extend(added.clone());
 
         // Sometimes fill the key up to its quota, or one tag beyond it.
-        let total = if self.rng.percent(15) { TAGS_MAX + self.rng.index(2) } else { 0 };
+        let total = if self.rng.percent(FILL_QUOTA_PERCENT) { TAGS_MAX + self.rng.index(2) } else { 0 };
         for name in (0..).map(|number| format!("filler-{number}")) {
             if tags.len() >= total || added.len() >= TAGS_MAX {
                 break;

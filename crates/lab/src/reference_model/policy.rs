@@ -30,9 +30,11 @@ const CALLER_TAG_PERCENT: u64 = 50;
 impl Model {
     /// Returns the guest, or a user or role that exists.
     pub(super) fn draw_principal(&mut self) -> Principal {
+        const ENTITY_PERCENT: u64 = 60;
+
         let callers = self.entities_where(|entity| matches!(entity.kind, Kind::User | Kind::Role));
         match self.rng.pick_recent(&callers) {
-            Some(entity) if self.rng.percent(60) => Principal::Entity(entity),
+            Some(entity) if self.rng.percent(ENTITY_PERCENT) => Principal::Entity(entity),
             _ => Principal::Guest,
         }
     }
@@ -54,6 +56,8 @@ impl Model {
 
     fn draw_statement(&mut self, principal: Option<Principal>) -> Statement {
         use Condition::*;
+        const CONDITION_PERCENT: u64 = 45;
+
         let rng = &mut self.rng;
         let mut actions = Vec::from_iter((0..rng.between(1, 3)).map(|_| rng.pick(&KMS_ACTIONS)));
         actions.sort_unstable();
@@ -66,7 +70,7 @@ impl Model {
         if principal.is_none() {
             conditions.extend([KeyTag(value), KeyTag(value), KeyAlias(alias)]);
         }
-        let condition = rng.percent(45).then(|| rng.pick(&conditions));
+        let condition = rng.percent(CONDITION_PERCENT).then(|| rng.pick(&conditions));
         Statement { allows: rng.percent(78), principal, actions, key_id: None, condition }
     }
 
@@ -81,8 +85,10 @@ impl Model {
     }
 
     pub(super) fn draw_identity_policy(&mut self) -> Vec<Statement> {
+        const ONE_KEY_PERCENT: u64 = 20;
+
         let mut policy = vec![self.draw_statement(None)];
-        if self.rng.percent(20) {
+        if self.rng.percent(ONE_KEY_PERCENT) {
             let key = self.pick_key(|_| true);
             policy[0].key_id = Some(self.keys[key].id.clone());
         }
@@ -96,10 +102,17 @@ impl Model {
     }
 
     pub(super) fn draw_trust_policy(&mut self) -> Vec<Statement> {
-        let principal = if self.rng.percent(70) { Principal::Root } else { self.draw_principal() };
-        let condition = self.rng.percent(25).then_some(Condition::ExternalId("secret"));
-        let actions =
-            if self.rng.percent(75) { vec!["sts:AssumeRole", "sts:TagSession"] } else { vec!["sts:AssumeRole"] };
+        const TRUSTS_ROOT_PERCENT: u64 = 70;
+        const EXTERNAL_ID_PERCENT: u64 = 25;
+        const SESSION_TAGS_PERCENT: u64 = 75;
+
+        let principal = if self.rng.percent(TRUSTS_ROOT_PERCENT) { Principal::Root } else { self.draw_principal() };
+        let condition = self.rng.percent(EXTERNAL_ID_PERCENT).then_some(Condition::ExternalId("secret"));
+        let actions = if self.rng.percent(SESSION_TAGS_PERCENT) {
+            vec!["sts:AssumeRole", "sts:TagSession"]
+        } else {
+            vec!["sts:AssumeRole"]
+        };
         vec![Statement { allows: true, principal: Some(principal), actions, key_id: None, condition }]
     }
 

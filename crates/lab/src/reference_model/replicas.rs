@@ -19,9 +19,11 @@ const HOLD_PERCENT: u64 = 30;
 impl Model {
     /// Replicates a key or moves its primary, usually to a Region for which that can succeed.
     pub(super) async fn change_family(&mut self) -> Step {
+        const OWN_REGION_PERCENT: u64 = 5;
+
         let key = self.pick_key(|key| key.is_multi_region() && !key.is_replica && key.state == Some(Enabled));
         let regions = self.region_count();
-        let steps = if self.rng.percent(5) { 0 } else { 1 + self.rng.index(regions - 1) };
+        let steps = if self.rng.percent(OWN_REGION_PERCENT) { 0 } else { 1 + self.rng.index(regions - 1) };
         let region = RegionIndex((self.keys[key].region.0 + steps) % regions);
         let existing = self.family(key).into_iter().find(|member| self.keys[*member].region == region);
 

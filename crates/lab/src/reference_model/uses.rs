@@ -84,7 +84,9 @@ impl Model {
 
     /// Returns a context as a request's member. An empty one is usually omitted.
     fn draw_context_value(&mut self, context: &Context) -> Value {
-        if context.is_empty() && self.rng.percent(70) { Value::Null } else { json!(context) }
+        const OMIT_EMPTY_PERCENT: u64 = 70;
+
+        if context.is_empty() && self.rng.percent(OMIT_EMPTY_PERCENT) { Value::Null } else { json!(context) }
     }
 
     /// Returns an access to a key, sometimes through one of its aliases.
@@ -103,16 +105,19 @@ impl Model {
         mut input: Value,
         context: Context,
     ) -> Request {
+        const GRANT_TOKEN_PERCENT: u64 = 20;
+        const ROOT_PERCENT: u64 = 35;
+
         if !context.is_empty() || needed == KeyType::Symmetric {
             input["EncryptionContext"] = self.draw_context_value(&context);
         }
         if let Some(grant) = self.grants.iter().rfind(|grant| grant.key == key)
-            && self.rng.percent(20)
+            && self.rng.percent(GRANT_TOKEN_PERCENT)
         {
             input["GrantTokens"] = json!([grant.token]);
         }
 
-        let caller = self.draw_caller(Some(key), 35);
+        let caller = self.draw_caller(Some(key), ROOT_PERCENT);
         let access = self.draw_access(key, operation.name(), context);
         let mut request = self.request(caller, &access, operation, input);
         self.keys[key].require_enabled(request.errors.when(self.keys[key].key_type != needed, INVALID_USAGE));
@@ -135,14 +140,17 @@ impl Model {
 
     /// Makes one random use of a key, with the requests that verify its result.
     pub(super) async fn use_key(&mut self) -> Step {
-        let ciphertext = if self.rng.percent(40) {
+        const ANY_AGE_CIPHERTEXT_PERCENT: u64 = 40;
+        const FITTING_KEY_TYPE_PERCENT: u64 = 92;
+
+        let ciphertext = if self.rng.percent(ANY_AGE_CIPHERTEXT_PERCENT) {
             self.ciphertexts.get(self.rng.index(self.ciphertexts.len() + 1)).cloned()
         } else {
             self.rng.pick_recent(&self.ciphertexts)
         };
         let key = self.pick_key(|key| key.state == Some(Enabled) || !key.policy[1..].is_empty());
         let other = self.pick_key(|_| true);
-        let key_type = self.keys[if self.rng.percent(92) { key } else { other }].key_type;
+        let key_type = self.keys[if self.rng.percent(FITTING_KEY_TYPE_PERCENT) { key } else { other }].key_type;
 
         match (self.rng.weighted(USE_WEIGHTS), ciphertext) {
             (KeyUse::Decrypt, Some(ciphertext)) => self.decrypt(&ciphertext).await,
@@ -159,7 +167,9 @@ impl Model {
     }
 
     async fn describe_as_anyone(&mut self, key: KeyIndex) -> Step {
-        let caller = self.draw_caller(Some(key), 20);
+        const ROOT_PERCENT: u64 = 20;
+
+        let caller = self.draw_caller(Some(key), ROOT_PERCENT);
         let access = self.draw_access(key, "DescribeKey", Context::new());
         let request = self.request(caller, &access, DescribeKey, json!({}));
         let response = self.send(request).await?;
@@ -214,11 +224,15 @@ impl Model {
     /// Returns a request that decrypts a ciphertext with some member of its key, and that member. The request is
     /// sometimes wrong.
     fn decryption(&mut self, ciphertext: &Ciphertext, operation: Operation) -> (Request, KeyIndex) {
+        const OTHER_CONTEXT_PERCENT: u64 = 15;
+        const ROOT_PERCENT: u64 = 45;
+
         let key_member = if operation == Decrypt { "KeyId" } else { "SourceKeyId" };
         let context_member = if operation == Decrypt { "EncryptionContext" } else { "SourceEncryptionContext" };
 
         let key = self.any_member(ciphertext.key);
-        let context = if self.rng.percent(15) { self.draw_context() } else { ciphertext.context.clone() };
+        let context =
+            if self.rng.percent(OTHER_CONTEXT_PERCENT) { self.draw_context() } else { ciphertext.context.clone() };
         let mut blob = decode(&ciphertext.blob);
         let is_corrupt = self.rng.percent(5);
         if is_corrupt && let Some(last) = blob.last_mut() {
@@ -228,7 +242,7 @@ impl Model {
         let input =
             json!({ "CiphertextBlob": STANDARD.encode(blob), context_member: self.draw_context_value(&context) });
         let mut request = Request::new(self.keys[key].region, operation, input);
-        request.caller = self.draw_caller(Some(key), 45);
+        request.caller = self.draw_caller(Some(key), ROOT_PERCENT);
         self.keys[key]
             .require_enabled(request.errors.when(is_corrupt || context != ciphertext.context, INVALID_CIPHERTEXT));
 
@@ -298,9 +312,11 @@ impl Model {
 
     /// Sends Verify or VerifyMac, sometimes for a corrupt `proof`, which is the name of the signature's member.
     async fn verify(&mut self, key: KeyIndex, operation: Operation, mut input: Value, proof: &str) -> Step {
+        const TRUNCATED_MAC_PERCENT: u64 = 30;
+
         let mut bytes = decode(&input[proof]);
         let is_corrupt = self.rng.percent(35);
-        if is_corrupt && operation == VerifyMac && self.rng.percent(30) {
+        if is_corrupt && operation == VerifyMac && self.rng.percent(TRUNCATED_MAC_PERCENT) {
             bytes.pop();
         } else if is_corrupt && let Some(last) = bytes.last_mut() {
             *last ^= 1;

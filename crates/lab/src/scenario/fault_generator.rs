@@ -71,6 +71,8 @@ impl DrawnFault {
 
     /// Draws a fault in one of the `regions` of a cluster, each of which has this many `nodes`. The caller sets its start.
     pub fn draw(rng: &mut SeededRng, kind: FaultKind, regions: &[&str], nodes: NodeId, region: &str) -> Self {
+        const BETWEEN_REGIONS_PERCENT: u64 = 50;
+
         let is_restart = matches!(kind, FaultKind::Crash | FaultKind::Blackout) && rng.percent(RESTART_PERCENT);
         let mut fault = Self::new(kind, region).lasting(long_tail(rng, if is_restart { 4 } else { 700 }));
 
@@ -85,7 +87,7 @@ impl DrawnFault {
         }
 
         fault = fault.draw_partition(rng).draw_magnitude(rng);
-        if kind.scope() == Scope::Links && (nodes == 1 || regions.len() > 1 && rng.percent(50)) {
+        if kind.scope() == Scope::Links && (nodes == 1 || regions.len() > 1 && rng.percent(BETWEEN_REGIONS_PERCENT)) {
             fault.has_node = false;
         }
         fault
@@ -106,6 +108,8 @@ impl DrawnFault {
     fn draw_magnitude(self, rng: &mut SeededRng) -> Self {
         use FaultKind::*;
         const PERCENTAGES: [u64; 3] = [10, 30, 60];
+        const AFTER_CHANGE_PERCENT: u64 = 50;
+
         match self.kind {
             Crash | Blackout => match rng.pick(&["kept", "lost", "torn"]) {
                 "kept" => self,
@@ -129,7 +133,7 @@ impl DrawnFault {
             Answer => {
                 let answer = rng.pick(&["KMSInternalException", "ThrottlingException", "slow=300ms"]);
                 // The other errors promise that the request had no effect.
-                let fault = if rng.percent(50) {
+                let fault = if rng.percent(AFTER_CHANGE_PERCENT) {
                     self.with_argument("KMSInternalException").with_switch("--after-change")
                 } else {
                     self.with_argument(answer)
@@ -276,6 +280,8 @@ pub(crate) fn roles(nodes: NodeId) -> Vec<NodeChoice> {
 /// Returns 1 to 256 times `least`. Each doubling is a little more than half as likely as the one before, so every
 /// timeout has values on both of its sides, without a list of the timeouts.
 pub(crate) fn long_tail(rng: &mut SeededRng, least: u64) -> u64 {
-    let low = least << (0..7).take_while(|_| rng.percent(55)).count();
+    const DOUBLING_PERCENT: u64 = 55;
+
+    let low = least << (0..7).take_while(|_| rng.percent(DOUBLING_PERCENT)).count();
     rng.between(low, 2 * low)
 }

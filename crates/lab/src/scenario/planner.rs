@@ -150,6 +150,8 @@ impl Planner {
 
     /// Adds the faults that cause a Raft event. Clients cause the other events.
     fn provoke_event(&mut self, rng: &mut SeededRng, event: Event, region: usize, at_ms: u64) {
+        const ABSENT_FOLLOWER_PERCENT: u64 = 50;
+
         let election_ms = self.election_ms;
         match event {
             // The old leader misses the election and returns as a candidate, so it can compete for the winner's term.
@@ -164,7 +166,7 @@ impl Planner {
             Event::LearnerAdded | Event::MembershipChange => self.replace_member(rng, region, at_ms),
             // A follower needs a snapshot only if it misses enough entries; a node that joins after a purge always
             // does.
-            Event::SnapshotInstall if rng.percent(50) => {
+            Event::SnapshotInstall if rng.percent(ABSENT_FOLLOWER_PERCENT) => {
                 let down_ms = 4_000;
                 self.add(at_ms, self.default_fault(FaultKind::Crash, region, down_ms).on(NodeChoice::FOLLOWER));
                 // The leader writes a snapshot shortly before the follower returns.

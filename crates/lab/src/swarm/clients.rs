@@ -17,6 +17,8 @@ const SECOND: [WorkloadKind; 20] = [
 
 /// Draws one workload that calls many operations, and up to two others.
 pub(super) fn draw_kinds(rng: &mut SeededRng, seed: u64, focus: Focus, cluster: Cluster) -> Vec<WorkloadKind> {
+    const IDENTITIES_PERCENT: u64 = 35;
+
     if focus == Focus::Contention {
         return vec![rng.pick(&[KeyLifecycle, KeyLifecycle, KeyRaces, KeyRaces, AliasMoves, PolicyRaces, Grants])];
     }
@@ -37,7 +39,7 @@ pub(super) fn draw_kinds(rng: &mut SeededRng, seed: u64, focus: Focus, cluster: 
     }
 
     // Identities are the only other data that moves between Regions, and their rules are those that upgrades change.
-    if matches!(focus, Focus::Upgrade { .. }) || cluster.is_multi_region() && rng.percent(35) {
+    if matches!(focus, Focus::Upgrade { .. }) || cluster.is_multi_region() && rng.percent(IDENTITIES_PERCENT) {
         kinds.push(Identities);
     }
     let second = SECOND[(seed % SECOND.len() as u64) as usize];
@@ -63,6 +65,10 @@ impl Clients {
         kinds: &[WorkloadKind],
         schedule: &Schedule,
     ) -> Self {
+        const WEAK_READERS_PERCENT: u64 = 30;
+        const EVENTUAL_PERCENT: u64 = 50;
+        const PROPAGATION_DELAY_PERCENT: u64 = 50;
+
         // Calls cost more than idle time, so a long run spreads the same number of calls more thinly.
         let pause_ms = match focus {
             Focus::Contention => rng.pick(&[90, 150]),
@@ -75,12 +81,13 @@ impl Clients {
         // Only `eventual` reads lag. A delay would also hide new credentials, which `identities` expects to work.
         let has_lag = schedule.has(FaultKind::Lag);
         let watched = match kinds.iter().find(|kind| kind.shares_keys()) {
-            Some(kind) if has_lag || rng.percent(30) => Some(kind),
+            Some(kind) if has_lag || rng.percent(WEAK_READERS_PERCENT) => Some(kind),
             _ => None,
         };
-        let is_eventual = has_lag || rng.percent(50);
+        let is_eventual = has_lag || rng.percent(EVENTUAL_PERCENT);
         let allows_delay = !kinds.contains(&Identities) && !focus.is_conformance();
-        let has_propagation_delay = watched.is_some() && is_eventual && allows_delay && rng.percent(50);
+        let has_propagation_delay =
+            watched.is_some() && is_eventual && allows_delay && rng.percent(PROPAGATION_DELAY_PERCENT);
 
         let mut tables = String::new();
         for kind in kinds {
@@ -99,6 +106,8 @@ impl Clients {
 
 /// Returns a `[[workload]]` table with random settings, except for its reads.
 fn workload_table(rng: &mut SeededRng, kind: WorkloadKind, focus: Focus, cluster: Cluster, pause_ms: u64) -> String {
+    const RANDOM_NODE_PERCENT: u64 = 75;
+
     let is_contended = focus == Focus::Contention;
     // The one client of the key stores makes the calls of three.
     let (clients, pause_ms) = match kind {
@@ -122,7 +131,7 @@ fn workload_table(rng: &mut SeededRng, kind: WorkloadKind, focus: Focus, cluster
     table.extend(objects.map(|objects| format!("objects = {objects}\n")));
 
     // The endpoint avoids the nodes that are in trouble, whose responses are the most likely to be wrong.
-    if cluster.nodes > 1 && (is_contended || rng.percent(75)) {
+    if cluster.nodes > 1 && (is_contended || rng.percent(RANDOM_NODE_PERCENT)) {
         table += "node = \"random\"\n";
     }
     table

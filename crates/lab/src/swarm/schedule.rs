@@ -119,6 +119,8 @@ impl Schedule {
 
     /// Adds the faults of one pattern, and returns whether a liveness phase is to follow them.
     fn add_pattern(&mut self, in_turn: [FaultKind; 2]) -> bool {
+        const LONG_RUN_PERCENT: u64 = 8;
+
         let cluster = self.cluster;
         let has_spare_nodes = cluster.nodes >= 3;
         match self.rng.weighted(PATTERN_WEIGHTS) {
@@ -132,7 +134,7 @@ impl Schedule {
                 return true;
             }
             _ => {
-                if self.rng.percent(8) {
+                if self.rng.percent(LONG_RUN_PERCENT) {
                     self.end_ms = long_tail(&mut self.rng, 20_000).min(120_000);
                 }
                 self.add_steady(in_turn);
@@ -235,9 +237,11 @@ impl Schedule {
     }
 
     fn replace_member(&mut self, at_ms: u64, region: &str) {
+        const END_WITH_ADDITION_PERCENT: u64 = 70;
+
         // A later change can repair what an earlier one left behind, so either kind must sometimes be the last.
         let is_last = at_ms + 2 * FAILOVER_MS > self.end_ms;
-        let count = if is_last && self.rng.percent(70) { 1 } else { 2 };
+        let count = if is_last && self.rng.percent(END_WITH_ADDITION_PERCENT) { 1 } else { 2 };
         for &(kind, after_ms) in &[(MemberAdded, 0), (MemberRemoved, FAILOVER_MS)][..count] {
             let fault = self.fault(kind, region);
             self.add(at_ms + after_ms, fault);
@@ -306,10 +310,14 @@ impl Schedule {
     }
 
     fn add_liveness_phase(&mut self) {
+        const SLOW_LINK_PERCENT: u64 = 50;
+
         let at_ms = self.end_ms + FAILOVER_MS;
         self.pattern += &format!(", with a liveness phase from {at_ms} ms");
         let region = self.rng.pick(self.cluster.regions);
-        let (for_ms, faults) = if self.cluster.nodes < 3 || self.cluster.is_multi_region() && self.rng.percent(50) {
+        let has_slow_link =
+            self.cluster.nodes < 3 || self.cluster.is_multi_region() && self.rng.percent(SLOW_LINK_PERCENT);
+        let (for_ms, faults) = if has_slow_link {
             let latency_ms = long_tail(&mut self.rng, 500).min(4_000);
             let fault = self.fault(Distant, region).latency(latency_ms);
             (delivery::limit_ms(latency_ms) + 8_000, vec![fault])
@@ -331,8 +339,10 @@ impl Schedule {
 
     /// Chooses a quorum, which usually lacks the leader, and returns faults for all other nodes.
     fn faults_around_quorum(&mut self, region: &str) -> Vec<DrawnFault> {
+        const LEADER_IN_QUORUM_PERCENT: u64 = 25;
+
         let mut roles = self.cluster.roles();
-        roles.rotate_left(usize::from(self.rng.percent(25)));
+        roles.rotate_left(usize::from(self.rng.percent(LEADER_IN_QUORUM_PERCENT)));
         let (outsiders, quorum) = roles.split_at((roles.len() - 1) / 2);
         let mut faults = Vec::new();
         // The leader comes last, because its crash changes the meaning of the other roles.

@@ -140,8 +140,10 @@ impl Worker {
 
     /// Waits for a random time between two calls, and occasionally switches nodes.
     pub(super) async fn pause(&self, client: &mut WorkloadClient) {
+        const SWITCH_NODES_PERCENT: u64 = 10;
+
         client.rejections.clear();
-        if client.rng.percent(10) {
+        if client.rng.percent(SWITCH_NODES_PERCENT) {
             client.switch_nodes();
         }
         let (least, most) = self.workload.pause;
@@ -176,7 +178,9 @@ impl Worker {
 
     /// Chooses the read mode of the next calls, unless the scenario has chosen one.
     pub(super) fn choose_read_mode(&self, client: &mut WorkloadClient) {
-        let random_mode = if client.rng.percent(30) { ReadMode::Lease } else { ReadMode::Linearizable };
+        const LEASE_PERCENT: u64 = 30;
+
+        let random_mode = if client.rng.percent(LEASE_PERCENT) { ReadMode::Lease } else { ReadMode::Linearizable };
         client.reads = self.workload.reads.unwrap_or(random_mode);
     }
 
@@ -274,13 +278,15 @@ impl Worker {
 
     /// Reads an object that the other clients write.
     async fn read(&self, client: &mut WorkloadClient) {
+        const LIST_TAGS_PERCENT: u64 = 40;
+
         let shared = &*self.shared;
         let kind = self.workload.kind;
         let key = shared.key(client.rng.index(shared.key_count()));
         let id = json!({ "KeyId": key });
 
         match kind {
-            WorkloadKind::KeyLifecycle if client.rng.percent(40) => {
+            WorkloadKind::KeyLifecycle if client.rng.percent(LIST_TAGS_PERCENT) => {
                 drop(client.call(Operation::ListResourceTags, id).await);
             }
             WorkloadKind::Counters => drop(client.call(Operation::ListResourceTags, id).await),

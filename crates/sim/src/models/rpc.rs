@@ -145,8 +145,10 @@ impl Network for EchoServer {
     }
 
     fn connect<'a>(&'a self, _addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
+        const REFUSED_PERCENT: u64 = 15;
+
         let mut state = lock(&self.state);
-        if state.has_faults && state.rng.percent(15) {
+        if state.has_faults && state.rng.percent(REFUSED_PERCENT) {
             return Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) });
         }
 

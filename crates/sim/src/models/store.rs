@@ -236,8 +236,12 @@ impl Trial {
 
     /// Sends a request, with or without a crash or a restart, and checks the store.
     fn test(&mut self, request: Request) -> Result<(), String> {
-        let crashes = self.rng.percent(25);
-        if crashes && self.rng.percent(70) {
+        const CRASH_PERCENT: u64 = 25;
+        const CRASH_IN_SYNC_PERCENT: u64 = 70;
+        const RESTART_PERCENT: u64 = 8;
+
+        let crashes = self.rng.percent(CRASH_PERCENT);
+        if crashes && self.rng.percent(CRASH_IN_SYNC_PERCENT) {
             self.disk.fail_sync_after(self.rng.below(5));
         }
         let old = self.model.clone();
@@ -250,7 +254,7 @@ impl Trial {
         }
 
         result.map_err(|error| error.to_string())?;
-        if self.rng.percent(8) {
+        if self.rng.percent(RESTART_PERCENT) {
             self.store.close();
             self.buffered_from = self.history_end;
             self.crash_and_recover()?;
@@ -268,11 +272,13 @@ impl Trial {
 
     /// Crashes the disk and opens the store. Sometimes another crash interrupts or follows the first recovery.
     fn crash_and_recover(&mut self) -> Result<(), String> {
+        const LAST_CRASH_PERCENT: u64 = 75;
+
         loop {
             let seed = self.rng.number();
             let modes = [CrashMode::DropUnsynced, CrashMode::KeepAll, CrashMode::Seeded(seed), CrashMode::Torn(seed)];
             self.disk.crash(self.rng.pick(&modes));
-            if self.rng.percent(75) {
+            if self.rng.percent(LAST_CRASH_PERCENT) {
                 self.store = open(&self.disk, &self.config)?;
                 return Ok(());
             }
@@ -323,8 +329,11 @@ impl Trial {
 
     /// Returns unique bytes, which are sometimes longer than a page.
     fn draw_bytes(&mut self) -> Vec<u8> {
+        const LONG_PERCENT: u64 = 5;
+
         let mut bytes = self.rng.bytes(8);
-        let size = if self.rng.percent(5) { self.rng.between(3_900, 9_000) } else { self.rng.between(8, 300) };
+        let size =
+            if self.rng.percent(LONG_PERCENT) { self.rng.between(3_900, 9_000) } else { self.rng.between(8, 300) };
         bytes.resize(size as usize, bytes[0]);
         bytes
     }
@@ -335,6 +344,8 @@ impl Trial {
 
     /// Changes the model as a request should, and then sends it. Does nothing if the request does not apply.
     fn send(&mut self, request: Request) -> Result<(), StoreError> {
+        const PUT_NAMED_VALUE_PERCENT: u64 = 70;
+
         let begin = self.model.log.begin();
         let end = self.model.log.end();
         let index = self.rng.between(begin, end.saturating_sub(1).max(begin));
@@ -366,7 +377,7 @@ impl Trial {
             }
             Request::Name => {
                 let nth = self.rng.index(NAMES.len());
-                model.named[nth] = self.rng.percent(70).then(|| id_of(&bytes));
+                model.named[nth] = self.rng.percent(PUT_NAMED_VALUE_PERCENT).then(|| id_of(&bytes));
                 return match &model.named[nth] {
                     Some(value) => store.put_meta(NAMES[nth], value),
                     None => store.remove_meta(NAMES[nth]),
@@ -403,6 +414,8 @@ impl Trial {
     }
 
     fn send_history_request(&mut self, request: Request) -> Result<(), StoreError> {
+        const REPEAT_LAST_ROW_PERCENT: u64 = 30;
+
         let from = self.history_end;
         let count = self.rng.between(1, 16);
         match (request, self.model.missing.first()) {
@@ -411,7 +424,7 @@ impl Trial {
                 let rows = self.draw_rows((from..from + count).step_by(2));
                 let mut sent = Rows::new();
                 if let Some(last) = self.store.history_last()
-                    && self.rng.percent(30)
+                    && self.rng.percent(REPEAT_LAST_ROW_PERCENT)
                 {
                     sent.insert(last, self.draw_bytes());
                 }

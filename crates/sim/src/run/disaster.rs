@@ -76,13 +76,17 @@ struct Drill {
 impl Run {
     /// Injects the disaster, runs its procedure, and checks the result.
     pub(crate) fn run_disaster(&mut self, disaster: Disaster, seed: u64) -> Result<(), Finding> {
+        const FIRST_REGION_PERCENT: u64 = 50;
+        const CUT_OFF_PERCENT: u64 = 50;
+        const EARLY_RECONNECTION_PERCENT: u64 = 50;
+
         let mut rng = SeededRng::new(seed, CHECK);
         let mut victim = rng.index(self.inventory.region_count());
         // The first Region has the most to lose, because it manages the identities. The seeds of a log loss take turns,
         // because independent draws would leave its worst case out of many short searches.
         let is_log_loss = disaster == Disaster::LogLoss;
-        let targets_first_region =
-            self.stress.is_some() && if is_log_loss { seed.is_multiple_of(2) } else { rng.percent(50) };
+        let targets_first_region = self.stress.is_some()
+            && if is_log_loss { seed.is_multiple_of(2) } else { rng.percent(FIRST_REGION_PERCENT) };
         if targets_first_region {
             victim = 0;
         }
@@ -105,7 +109,7 @@ impl Run {
         let is_rebuilt = matches!(disaster, Disaster::LogLoss | Disaster::ClusterLoss);
         if loses_revocations {
             self.cut_off_rebuilt_region(victim, &self.other_regions(victim), Direction::Both);
-        } else if is_rebuilt && self.stress.is_some() && link_rng.percent(50) {
+        } else if is_rebuilt && self.stress.is_some() && link_rng.percent(CUT_OFF_PERCENT) {
             self.cut_off_at_random(victim, link_rng);
         }
 
@@ -124,7 +128,7 @@ impl Run {
         self.trace_keys("before the recovery", &states_before);
 
         // Otherwise the links return only after the first attempt.
-        if link_rng.percent(50) {
+        if link_rng.percent(EARLY_RECONNECTION_PERCENT) {
             self.reconnect_rebuilt_region();
         }
         self.recover(&mut drill)?;

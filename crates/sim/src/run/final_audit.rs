@@ -88,8 +88,11 @@ impl Run {
     /// Cuts the power of every node at the same moment, and starts them again. Most nodes take a snapshot first, so
     /// that a short run also recovers from one, and shows what a node has got wrong in it.
     pub(super) fn restart_all_nodes(&mut self) -> Result<(), Finding> {
+        const SNAPSHOT_PERCENT: u64 = 65;
+        const DROP_UNSYNCED_PERCENT: u64 = 50;
+
         for node in self.inventory.all() {
-            if self.has_working_disk(node) && self.rng.percent(65) {
+            if self.has_working_disk(node) && self.rng.percent(SNAPSHOT_PERCENT) {
                 self.take_snapshot(node)?;
             }
         }
@@ -99,8 +102,11 @@ impl Run {
             |node: &NodeLocation| self.has_working_disk(*node) || self.inventory.peers_of(*node).count() >= 2;
         let nodes = Vec::from_iter(self.inventory.all().into_iter().filter(may_restart));
         for &node in &nodes {
-            let crash_mode =
-                if self.rng.percent(50) { CrashMode::DropUnsynced } else { CrashMode::Seeded(self.rng.number()) };
+            let crash_mode = if self.rng.percent(DROP_UNSYNCED_PERCENT) {
+                CrashMode::DropUnsynced
+            } else {
+                CrashMode::Seeded(self.rng.number())
+            };
             self.crash_disk_and_process(node, crash_mode);
             self.cut_power(&node.host());
         }

@@ -95,6 +95,8 @@ impl Run {
 
     /// Tests a Region in which a node has just applied the entry at `index` as the first.
     fn test_commit(&self, stress: &mut Stress, region: usize, index: LogIndex) -> Result<(), Finding> {
+        const POWER_LOSS_PERCENT: u64 = 4;
+
         let nodes = self.inventory.nodes_in(region);
         let mode = stress.rng.pick(&[ReadMode::Linearizable, ReadMode::Lease]);
         if nodes.len() > 1 && stress.rng.percent(stress.burst_percent) {
@@ -112,7 +114,7 @@ impl Run {
 
         // The majority is known only while the members stay the same, and keep their disks.
         if stress.recoveries < RECOVERIES_MAX
-            && stress.rng.percent(4)
+            && stress.rng.percent(POWER_LOSS_PERCENT)
             && !self.is_changing_membership(region)
             && nodes.iter().all(|node| self.has_working_disk(*node))
         {
@@ -139,11 +141,18 @@ impl Run {
 
     /// Checks that every node could restart if all lost power now, and that a majority would have an applied entry.
     fn check_durable(&self, rng: &mut SeededRng, nodes: &[NodeLocation], index: LogIndex) -> Result<(), Finding> {
+        const DROP_UNSYNCED_PERCENT: u64 = 60;
+
         let mut holders = 0;
         for node in nodes {
             let machine = self.machine(*node);
             let disk = machine.disk.borrow().copy();
-            disk.crash(if rng.percent(60) { CrashMode::DropUnsynced } else { CrashMode::Torn(rng.number()) });
+            let mode = if rng.percent(DROP_UNSYNCED_PERCENT) {
+                CrashMode::DropUnsynced
+            } else {
+                CrashMode::Torn(rng.number())
+            };
+            disk.crash(mode);
 
             let cannot_restart = |reason: String| {
                 Finding::new(

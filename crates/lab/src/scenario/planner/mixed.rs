@@ -176,9 +176,14 @@ impl Planner {
     /// longer than the `served` check allows a connected quorum to go without serving requests. Random faults are too
     /// short and too frequent to leave one quorum connected for that long.
     fn add_slow_failover(&mut self, rng: &mut SeededRng) {
+        const SLOW_DISK_PERCENT: u64 = 70;
+
         let delay_ms = rng.pick(&[200, 400, 600]);
-        let (kind, latency_ms) =
-            if rng.percent(70) { (FaultKind::SlowDisk, delay_ms) } else { (FaultKind::Slow, delay_ms / 2) };
+        let (kind, latency_ms) = if rng.percent(SLOW_DISK_PERCENT) {
+            (FaultKind::SlowDisk, delay_ms)
+        } else {
+            (FaultKind::Slow, delay_ms / 2)
+        };
 
         let slow_at_ms = self.until_ms + 2_000;
         let crash_after_ms = rng.between(500, 1_500);

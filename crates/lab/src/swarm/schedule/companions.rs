@@ -20,6 +20,8 @@ fn time_passes_percent(kind: WorkloadKind) -> u64 {
 
 impl Schedule {
     pub(super) fn add_companions(&mut self, workloads: &[WorkloadKind]) {
+        const TIME_PASSES_WITH_DOMAIN_KEY_PERCENT: u64 = 70;
+
         if workloads.contains(&WorkloadKind::KeyStores) {
             for _ in 0..2 {
                 let kind = Store(self.rng.pick(&StoreFault::ALL));
@@ -38,7 +40,7 @@ impl Schedule {
         }
 
         let percent = workloads.iter().copied().map(time_passes_percent).max().unwrap_or(0);
-        if self.rng.percent(if self.has(DomainKeyTurns) { 70 } else { percent }) {
+        if self.rng.percent(if self.has(DomainKeyTurns) { TIME_PASSES_WITH_DOMAIN_KEY_PERCENT } else { percent }) {
             // Each advance makes the clients of `imports` fetch a new RSA key pair.
             let gap_ms = if workloads.contains(&WorkloadKind::Imports) { 6_000 } else { 2_500 };
             self.add_stream(TimePasses, gap_ms);

@@ -15,11 +15,13 @@ const HARMLESS: [FaultKind; 7] = [Crash, Crash, Isolate, OneWay, Stall, SlowDisk
 impl Schedule {
     /// Makes nodes fall behind, and usually replaces the leader, which is when reads are most likely to be stale.
     pub(super) fn add_lagging_nodes(&mut self) {
+        const FAILOVERS_PERCENT: u64 = 60;
+
         self.begin("contention", 4_600);
         let lag = self.rng.pick(&[Slow, Slow, SlowDisk, Reorder, Lose]);
         self.add_stream(lag, 2_500);
 
-        if self.rng.percent(60) {
+        if self.rng.percent(FAILOVERS_PERCENT) {
             let restarts_voter = self.rng.percent(50);
             for at_ms in self.episodes(2_300) {
                 self.add_quick_failover(at_ms, restarts_voter);
@@ -54,6 +56,9 @@ impl Schedule {
     /// Takes a Region's quorum away, twice, for longer than a node waits for a write. The writes in flight may commit
     /// afterwards, or be lost.
     pub(super) fn add_outages(&mut self) {
+        const SPARE_LEADER_PERCENT: u64 = 50;
+        const BLACKOUT_PERCENT: u64 = 40;
+
         // A courier waits that long only once its timeout has grown.
         let least_ms = if self.cluster.is_multi_region() { 12_000 } else { 5_000 };
         self.begin("outages", 2 * (least_ms + 3_000));
@@ -61,7 +66,7 @@ impl Schedule {
             let region = self.rng.pick(self.cluster.regions);
             let for_ms = least_ms + self.rng.below(1_000);
             let mut victims = self.cluster.roles();
-            victims.remove(if self.rng.percent(50) { 0 } else { self.rng.index(victims.len()) });
+            victims.remove(if self.rng.percent(SPARE_LEADER_PERCENT) { 0 } else { self.rng.index(victims.len()) });
 
             // The leader comes last, because its crash changes the meaning of the other roles. It keeps accepting
             // writes only if its followers' disks hang.
@@ -70,7 +75,7 @@ impl Schedule {
                 let fault = self.fault(kind, region).on(node);
                 self.add(at_ms, fault.lasting(for_ms));
             }
-            if self.rng.percent(40) {
+            if self.rng.percent(BLACKOUT_PERCENT) {
                 let blackout = self.fault(Blackout, region);
                 self.add(at_ms + for_ms - 100, blackout.lasting(200));
             }
@@ -142,10 +147,12 @@ impl Schedule {
 
     /// Gives one node an old or an empty disk. A leader must be there when it starts, to notice what it has forgotten.
     pub(super) fn add_forgetful_disk(&mut self) {
+        const ON_LEADER_PERCENT: u64 = 40;
+
         self.begin("one disk forgets", 5_000);
         let kind = self.rng.pick(&[OldDisk, LostDisk]);
         let fault = self.fault(kind, self.cluster.regions[0]);
-        let fault = if kind == LostDisk && self.rng.percent(40) {
+        let fault = if kind == LostDisk && self.rng.percent(ON_LEADER_PERCENT) {
             fault.on(NodeChoice::Leader).lasting(FAILOVER_MS + 1_000)
         } else {
             fault.on(NodeChoice::FOLLOWER).lasting(self.rng.between(300, 2_500))
@@ -157,9 +164,12 @@ impl Schedule {
 
     /// Lets the certificates expire. Open connections outlive that, so another fault makes the nodes open new ones.
     pub(super) fn add_expiry(&mut self) {
+        const NEW_MEMBER_PERCENT: u64 = 30;
+        const CLOCK_BEHIND_PERCENT: u64 = 50;
+
         self.begin("certificates expire", 7_000);
         let region = self.cluster.regions[0];
-        if self.rng.percent(30) {
+        if self.rng.percent(NEW_MEMBER_PERCENT) {
             let addition = self.fault(MemberAdded, region);
             let at_ms = FROM_MS + self.rng.below(2_000);
             self.add(at_ms, addition);
@@ -172,7 +182,7 @@ impl Schedule {
         self.add_stream(kind, 3_000);
 
         // A node replaces its connections only if it gets a new certificate while it takes the old one for valid.
-        if self.rng.percent(50) {
+        if self.rng.percent(CLOCK_BEHIND_PERCENT) {
             let behind = self.fault(ClockOff, region).with("--by", "-5s");
             self.add(FROM_MS, behind.lasting(6_000));
         }
@@ -216,6 +226,8 @@ impl Schedule {
     }
 
     pub(super) fn add_situation(&mut self, situation: Situation) {
+        const DAMAGED_SNAPSHOT_PERCENT: u64 = 50;
+
         let region = self.cluster.regions[0];
         match situation {
             Situation::PowerLosses => {
@@ -235,7 +247,8 @@ impl Schedule {
                 self.begin("damaged file", 6_000);
                 let kind = self.rng.pick(&[FilesDeleted, BitRot]);
                 let damage = self.fault(kind, region);
-                let damage = if self.rng.percent(50) { damage.with("--file", "snapshot") } else { damage };
+                let damage =
+                    if self.rng.percent(DAMAGED_SNAPSHOT_PERCENT) { damage.with("--file", "snapshot") } else { damage };
                 self.add(FROM_MS + 500, damage);
                 // A flipped bit shows when the file is read: for a follower that has fallen behind, or at a restart.
                 self.add_absence(FROM_MS + 1_000, 2_000);

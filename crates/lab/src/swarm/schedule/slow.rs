@@ -47,6 +47,8 @@ impl Schedule {
     /// Makes a leader give way. At one stage of that, its slow faults end, and as many nodes fail as the Region tolerates.
     /// They stay away for longer than `served` lets the others go without a leader.
     pub(super) fn add_loss_while_giving_way(&mut self, stage: Stage) {
+        const LEADER_FAILS_PERCENT: u64 = 50;
+
         let Phase { faults, limit_ms, write_bytes } = self.slow_commits();
         let away_ms = served::limit_ms(0) + 1_000;
         self.pattern = format!("loss while giving way, with a liveness phase from {FROM_MS} ms");
@@ -58,7 +60,7 @@ impl Schedule {
         victims.sort_by_cached_key(|_| self.rng.number());
         victims.truncate(victims.len() / 2);
         // By now, `leader` may name the successor. It comes last, because its crash changes the meaning of the other roles.
-        if stage == Stage::Abstaining && self.rng.percent(50) {
+        if stage == Stage::Abstaining && self.rng.percent(LEADER_FAILS_PERCENT) {
             victims.pop();
             victims.push(NodeChoice::Leader);
         }
@@ -137,6 +139,8 @@ impl Schedule {
     /// Gives the leader of three nodes too narrow a link. The leader of five reaches two followers, of which one cannot
     /// store entries in time.
     fn slow_commits(&mut self) -> Phase {
+        const HUNG_DISK_PERCENT: u64 = 50;
+
         let limit_ms = Delays::default().window_ms();
         if self.cluster.nodes == 3 {
             // The backlog needs some seconds to outlast a request.
@@ -147,7 +151,7 @@ impl Schedule {
         let region = self.cluster.regions[0];
         let cut = self.slow_fault(CutPair, NodeChoice::Leader);
         let cuts = [1, 2].map(|nth| cut.clone().towards(format!("{region}/{}", NodeChoice::Follower(nth))));
-        let disk = if self.rng.percent(50) {
+        let disk = if self.rng.percent(HUNG_DISK_PERCENT) {
             self.slow_fault(HungDisk, NEEDED_FOLLOWER)
         } else {
             let sync_ms = self.rng.between(6_000, 10_000);
@@ -157,8 +161,10 @@ impl Schedule {
     }
 
     fn slow_anywhere(&mut self) -> Phase {
+        const LEADER_IN_QUORUM_PERCENT: u64 = 50;
+
         let mut roles = self.cluster.roles();
-        roles.rotate_left(usize::from(self.rng.percent(50)));
+        roles.rotate_left(usize::from(self.rng.percent(LEADER_IN_QUORUM_PERCENT)));
         let (outsiders, quorum) = roles.split_at((roles.len() - 1) / 2);
 
         let mut faults = Vec::new();

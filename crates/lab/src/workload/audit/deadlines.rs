@@ -161,12 +161,14 @@ impl Deadlines {
 
     /// Schedules the deletion of some random keys, and the rotation of others. Not every key allows that.
     async fn set_deadlines(&mut self) -> Result<(), Finding> {
+        const DELETION_PERCENT: u64 = 60;
+
         let Auditor { described, unrecorded: panel, rng, .. } = &mut self.auditor;
         let mut candidates = Vec::from_iter(described.keys());
         let mut picks = Vec::new();
         for _ in 0..PICKS_MAX.min(candidates.len().div_ceil(2)) {
             let key = candidates.swap_remove(rng.index(candidates.len()));
-            let question = if rng.percent(60) {
+            let question = if rng.percent(DELETION_PERCENT) {
                 key.question(ScheduleKeyDeletion, json!({ "PendingWindowInDays": DELETION_DAYS }))
             } else {
                 key.question(EnableKeyRotation, json!({ "RotationPeriodInDays": ROTATION_DAYS }))

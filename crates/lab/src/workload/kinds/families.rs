@@ -151,9 +151,15 @@ impl Family {
     /// Returns a random Region that satisfies a condition. Returns any Region if none does, and in 5% of the other
     /// cases.
     fn pick_region(&self, client: &mut WorkloadClient, condition: impl Fn(usize, KnownState) -> bool) -> usize {
+        const ANY_REGION_PERCENT: u64 = 5;
+
         let regions: Vec<usize> =
             (0..self.members.len()).filter(|region| condition(*region, self.members[*region])).collect();
-        if regions.is_empty() || client.rng.percent(5) { client.random_region() } else { client.rng.pick(&regions) }
+        if regions.is_empty() || client.rng.percent(ANY_REGION_PERCENT) {
+            client.random_region()
+        } else {
+            client.rng.pick(&regions)
+        }
     }
 
     fn replicate_request(&self, client: &WorkloadClient, to: usize) -> KeyRequest {
@@ -233,12 +239,16 @@ impl Family {
 impl FamilyClient {
     /// Makes a random request about one of the client's newest keys, or creates a new key.
     async fn step(&mut self, worker: &Worker) {
+        const NEW_KEY_PERCENT: u64 = 2;
+        const DISABLE_PERCENT: u64 = 10;
+        const READ_BACK_PERCENT: u64 = 25;
+
         let count = self.families.len();
         let offset_from_newest = self.client.rng.index(count.clamp(1, KEYS_IN_USE));
         let index = count.saturating_sub(1 + offset_from_newest);
         let exists = self.families.get(index).is_some_and(Family::exists_in_any_region);
-        // Create a new key if the chosen key does not exist in any Region, and in 2% of the other cases.
-        if !exists || self.client.rng.percent(2) {
+        // Create a new key if the chosen key does not exist in any Region, and sometimes otherwise.
+        if !exists || self.client.rng.percent(NEW_KEY_PERCENT) {
             let primary = self.client.random_region();
             return self.create(worker, primary).await;
         }
@@ -269,7 +279,7 @@ impl FamilyClient {
             Action::Decrypt if !self.ciphertexts.is_empty() => return self.decrypt(worker).await,
             Action::EnableOrDisable => {
                 let region = family.pick_region(client, |_, state| state == KnownState::Disabled);
-                let disables = family.members[region] == KnownState::Usable && client.rng.percent(10);
+                let disables = family.members[region] == KnownState::Usable && client.rng.percent(DISABLE_PERCENT);
                 family.request(region, if disables { Operation::DisableKey } else { Operation::EnableKey }, None)
             }
             Action::Deletion => family.deletion_request(client, member_region),
@@ -286,7 +296,7 @@ impl FamilyClient {
         }
 
         // Sometimes read the key back immediately, possibly through another node or in another Region.
-        if client.rng.percent(25) {
+        if client.rng.percent(READ_BACK_PERCENT) {
             client.switch_nodes();
             let region = client.rng.pick(&[request.region, member_region]);
             let request = family.request(region, Operation::DescribeKey, None);
@@ -325,11 +335,13 @@ impl FamilyClient {
     }
 
     async fn decrypt(&mut self, worker: &Worker) {
+        const LOCAL_READ_PERCENT: u64 = 25;
+
         let client = &mut self.client;
         let (index, blob) = &self.ciphertexts[client.rng.index(self.ciphertexts.len())];
         let region = self.families[*index].pick_region(client, |_, state| state != KnownState::Absent);
         // Sometimes use a local read, because even a node that lags must find the key material.
-        if worker.workload.reads.is_none() && client.rng.percent(25) {
+        if worker.workload.reads.is_none() && client.rng.percent(LOCAL_READ_PERCENT) {
             client.reads = ReadMode::Local;
         }
         client.call_in(region, Operation::Decrypt, json!({ "CiphertextBlob": blob })).await;
@@ -337,12 +349,14 @@ impl FamilyClient {
 
     /// Moves the primary while the second client sends a request that may conflict with the move.
     async fn race(&mut self, index: usize) {
+        const DENY_MOVE_PERCENT: u64 = 40;
+
         let family = &mut self.families[index];
         let client = &mut self.client;
         let (to, move_request) = family.move_request(client);
         let rival_request = match client.rng.below(6) {
             0 | 1 => {
-                let denied_action = client.rng.percent(40).then_some("kms:UpdatePrimaryRegion");
+                let denied_action = client.rng.percent(DENY_MOVE_PERCENT).then_some("kms:UpdatePrimaryRegion");
                 let policy = sessions::policy(denied_action);
                 family.request(to, Operation::PutKeyPolicy, Some(("Policy", json!(policy))))
             }

@@ -46,6 +46,9 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, entr
 
 /// Imports one of two versions of a key's material. With more, the key would rarely have all that it needs.
 async fn import(client: &mut WorkloadClient, shared: &SharedState, key: &str, entropy: &dyn Entropy) {
+    const NEW_MATERIAL_PERCENT: u64 = 20;
+    const EXPIRY_PERCENT: u64 = 30;
+
     let Some(parameters) = shared.import_parameters.borrow().get(key).cloned() else {
         return;
     };
@@ -58,11 +61,11 @@ async fn import(client: &mut WorkloadClient, shared: &SharedState, key: &str, en
         "ImportToken": parameters["ImportToken"],
         "EncryptedKeyMaterial": STANDARD.encode(wrapped.expect("KMS returns a valid wrapping key")),
     });
-    if client.rng.percent(20) {
+    if client.rng.percent(NEW_MATERIAL_PERCENT) {
         input["ImportType"] = json!("NEW_KEY_MATERIAL");
     }
     // Such material expires only if a fault advances the Region's clock by a day.
-    if client.rng.percent(30) {
+    if client.rng.percent(EXPIRY_PERCENT) {
         input["ValidTo"] = parameters["ParametersValidTo"].clone();
     } else {
         input["ExpirationModel"] = json!("KEY_MATERIAL_DOES_NOT_EXPIRE");

@@ -109,6 +109,8 @@ async fn call_on_key(client: &mut WorkloadClient, shared: &SharedState, key: &st
 
 /// Lets the guest encrypt, sometimes only with one encryption context. The grant's follow-up has its ID and its token.
 async fn create_grant(client: &mut WorkloadClient, shared: &SharedState, key: &str, owner: &str) {
+    const CONSTRAINT_PERCENT: u64 = 40;
+
     let cluster = client.api.cluster();
     let mut input = json!({
         "KeyId": key,
@@ -117,7 +119,7 @@ async fn create_grant(client: &mut WorkloadClient, shared: &SharedState, key: &s
         "RetiringPrincipal": owner,
         "Name": shared.unique_name("grant"),
     });
-    if client.rng.percent(40) {
+    if client.rng.percent(CONSTRAINT_PERCENT) {
         let constraint = client.rng.pick(&["EncryptionContextSubset", "EncryptionContextEquals"]);
         input["Constraints"] = json!({ constraint: { "tenant": "a" } });
     }
@@ -147,10 +149,12 @@ async fn remove_grant(client: &mut WorkloadClient, shared: &SharedState) {
 
 /// Encrypts from the guest account, sometimes with a grant token.
 async fn encrypt_as_guest(client: &mut WorkloadClient, shared: &SharedState, key: &str) {
+    const GRANT_TOKEN_PERCENT: u64 = 30;
+
     let context = json!({ "tenant": client.rng.pick(&["a", "a", "b"]) });
     let mut input = json!({ "KeyId": key, "Plaintext": "AAAA", "EncryptionContext": context });
     if let Some((_, grant)) = shared.random_follow_up(&mut client.rng)
-        && client.rng.percent(30)
+        && client.rng.percent(GRANT_TOKEN_PERCENT)
     {
         input["GrantTokens"] = json!([grant["GrantToken"]]);
     }

@@ -164,16 +164,22 @@ impl StoreClient<'_> {
 
     /// Performs one random action on a random store or key.
     async fn step(&mut self) {
+        const TEMPORARY_STORE_PERCENT: u64 = 8;
+        const RECONNECT_PERCENT: u64 = 50;
+
         let temporary_store = self.stores.len() - 1;
-        let store_index =
-            if self.client.rng.percent(8) { temporary_store } else { self.client.rng.index(temporary_store) };
+        let store_index = if self.client.rng.percent(TEMPORARY_STORE_PERCENT) {
+            temporary_store
+        } else {
+            self.client.rng.index(temporary_store)
+        };
         if self.stores[store_index].id.is_none() {
             return self.create_store(store_index).await;
         }
         if store_index == temporary_store {
             return self.cycle_temporary_store(store_index).await;
         }
-        if self.stores[store_index].is_disconnected && self.client.rng.percent(50) {
+        if self.stores[store_index].is_disconnected && self.client.rng.percent(RECONNECT_PERCENT) {
             if self.client.rng.percent(UPDATE_PERCENT) {
                 self.update(store_index).await;
             }
@@ -342,7 +348,9 @@ impl StoreClient<'_> {
 
     /// Advances the store without keys through its cycle: connect, disconnect and delete.
     async fn cycle_temporary_store(&mut self, store_index: usize) {
-        if !self.stores[store_index].is_disconnected || self.client.rng.percent(50) {
+        const RECONNECT_PERCENT: u64 = 50;
+
+        if !self.stores[store_index].is_disconnected || self.client.rng.percent(RECONNECT_PERCENT) {
             let disconnect_percent = 100;
             return self.toggle_connection(store_index, disconnect_percent).await;
         }
@@ -408,8 +416,10 @@ impl StoreClient<'_> {
     }
 
     async fn encrypt(&mut self, key: usize) {
+        const ENCRYPT_PERCENT: u64 = 70;
+
         let id = self.keys[key].id.clone();
-        let (operation, input) = if self.client.rng.percent(70) {
+        let (operation, input) = if self.client.rng.percent(ENCRYPT_PERCENT) {
             let plaintext = STANDARD.encode(self.client.rng.bytes(PLAINTEXT_BYTES));
             (Operation::Encrypt, json!({ "KeyId": id, "Plaintext": plaintext }))
         } else {
@@ -464,6 +474,8 @@ impl StoreClient<'_> {
 
     /// Tries to decrypt a ciphertext with a different KMS key that uses the same external key, which must fail.
     async fn decrypt_with_wrong_key(&mut self) {
+        const IN_REQUEST_PERCENT: u64 = 50;
+
         let share_external_key = |one: &Ciphertext, other: &Ciphertext| {
             let one = &self.keys[one.key];
             let other = &self.keys[other.key];
@@ -480,7 +492,7 @@ impl StoreClient<'_> {
         let (foreign, own) = pairs[self.client.rng.index(pairs.len())];
         let key = self.keys[own.key].id.clone();
         // Name the wrong key either in the request, or in the ciphertext's header.
-        let input = if self.client.rng.percent(50) {
+        let input = if self.client.rng.percent(IN_REQUEST_PERCENT) {
             json!({ "KeyId": key, "CiphertextBlob": foreign.blob })
         } else {
             json!({ "CiphertextBlob": splice_outer_layer(&foreign.blob, &own.blob) })

@@ -160,6 +160,8 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState) {
 
 /// Returns a request that uses a key for its purpose.
 fn use_of_key(rng: &mut SeededRng, shared: &SharedState, key: usize) -> (Operation, Value) {
+    const GET_PUBLIC_KEY_PERCENT: u64 = 20;
+
     let id = shared.key(key);
     let KeyType { purpose, algorithm, .. } = shared.key_types.borrow()[key];
     // Messages repeat, so that the results of different nodes can be compared.
@@ -179,7 +181,7 @@ fn use_of_key(rng: &mut SeededRng, shared: &SharedState, key: usize) -> (Operati
         }
         Purpose::Mac => (GenerateMac, json!({ "KeyId": id, "Message": message, "MacAlgorithm": algorithm })),
         Purpose::Agreement => (GetPublicKey, json!({ "KeyId": id })),
-        _ if rng.percent(20) => (GetPublicKey, json!({ "KeyId": id })),
+        _ if rng.percent(GET_PUBLIC_KEY_PERCENT) => (GetPublicKey, json!({ "KeyId": id })),
         Purpose::PublicEncryption => {
             (Encrypt, json!({ "KeyId": id, "Plaintext": plaintext, "EncryptionAlgorithm": algorithm }))
         }

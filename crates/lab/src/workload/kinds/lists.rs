@@ -14,13 +14,16 @@ const PAGE_SIZE: usize = 3;
 
 /// Creates or deletes a random alias. A client with `paginates` set sometimes lists all aliases instead.
 pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, name: &str, paginates: bool) {
-    if paginates && client.rng.percent(30) {
+    const LIST_PERCENT: u64 = 30;
+    const CREATE_PERCENT: u64 = 60;
+
+    if paginates && client.rng.percent(LIST_PERCENT) {
         let reads = client.reads;
         return paginate(client, Operation::ListAliases, reads).await;
     }
     let alias = format!("alias/{name}-{}", client.rng.index(ALIASES_MAX));
     let key = shared.key(client.rng.index(shared.key_count()));
-    if client.rng.percent(60) {
+    if client.rng.percent(CREATE_PERCENT) {
         let input = json!({ "AliasName": alias, "TargetKeyId": key });
         client.call(Operation::CreateAlias, input).await;
     } else {

@@ -24,13 +24,15 @@ fn policy(cluster: &ClusterMap, allows_guest: bool) -> String {
 
 /// Makes one call. A guest encrypts, and an owner reads or replaces a key policy.
 pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_guest: bool) {
+    const READ_POLICY_PERCENT: u64 = 30;
+
     let arn = shared.key(client.rng.index(shared.key_count()));
     if is_guest {
         let input = json!({ "KeyId": arn, "Plaintext": "AAAA" });
         client.call(Operation::Encrypt, input).await;
         return;
     }
-    if client.rng.percent(30) {
+    if client.rng.percent(READ_POLICY_PERCENT) {
         client.call(Operation::GetKeyPolicy, json!({ "KeyId": arn })).await;
         return;
     }

@@ -37,6 +37,8 @@ const ACTION_WEIGHTS: &[(Action, u64)] =
 
 /// Runs one client, from its first call to its final reads.
 pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
+    const READ_BACK_PERCENT: u64 = 25;
+
     // `own` has the keys in use, and is not shared with other clients. `retired_keys` are read only in the final reads.
     let own = SharedState::default();
     let mut retired_keys = Vec::new();
@@ -71,7 +73,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
             (Action::UseAlias, _) => alias_moves::step(&mut client, &own, &name).await,
             _ => {
                 let key = key_lifecycle::step(&mut client, &own, &name).await;
-                if client.rng.percent(25) {
+                if client.rng.percent(READ_BACK_PERCENT) {
                     client.switch_nodes();
                     let operation = client.rng.pick(&[Operation::DescribeKey, Operation::ListResourceTags]);
                     client.call(operation, json!({ "KeyId": key })).await;
@@ -112,14 +114,18 @@ async fn encrypt(client: &mut WorkloadClient, own: &SharedState, key: &str) {
 /// Rotates a key, sometimes right after allowing or denying rotation through another node. A key lists all of its
 /// rotations, so a duplicate is detectable. Returns whether the key can be rotated again.
 async fn rotate(client: &mut WorkloadClient, key: &str) -> bool {
-    if client.rng.percent(45) {
-        let denied_action = client.rng.percent(50).then_some("kms:RotateKeyOnDemand");
+    const CHANGE_POLICY_PERCENT: u64 = 45;
+    const DENY_ROTATION_PERCENT: u64 = 50;
+    const READ_BACK_PERCENT: u64 = 25;
+
+    if client.rng.percent(CHANGE_POLICY_PERCENT) {
+        let denied_action = client.rng.percent(DENY_ROTATION_PERCENT).then_some("kms:RotateKeyOnDemand");
         let policy = policy(denied_action);
         client.call(Operation::PutKeyPolicy, json!({ "KeyId": key, "Policy": policy })).await;
         client.switch_nodes();
     }
     let rotated = client.call(Operation::RotateKeyOnDemand, json!({ "KeyId": key })).await;
-    if client.rng.percent(25) {
+    if client.rng.percent(READ_BACK_PERCENT) {
         client.call(Operation::ListKeyRotations, json!({ "KeyId": key, "Limit": 1000 })).await;
     }
     // A later policy can undo a denial, but any other rejection, such as the limit on rotations, is permanent.

@@ -17,11 +17,13 @@ const REBUILT_REGION_CUT: usize = usize::MAX - 2;
 impl Run {
     /// Lets up to two faults strike random nodes, one after the other, and returns once they have ended.
     pub(super) fn disturb(&mut self, rng: &mut SeededRng) {
+        const POWER_LOSS_PERCENT: u64 = 50;
+
         for _ in 0..rng.below(3) {
             self.advance_by(rng.below(200));
             let node = rng.pick(&self.inventory.all());
             let for_ms = rng.between(20, 1_000);
-            if rng.percent(50) {
+            if rng.percent(POWER_LOSS_PERCENT) {
                 self.power_off(node);
                 self.advance_by(for_ms);
                 self.hosts.restart(&node.host());
@@ -48,8 +50,10 @@ impl Run {
 
     /// Cuts a rebuilt Region from one other Region or from all, in one direction or in both.
     pub(super) fn cut_off_at_random(&mut self, region: usize, rng: &mut SeededRng) {
+        const ONE_OTHER_REGION_PERCENT: u64 = 50;
+
         let mut others = self.other_regions(region);
-        if others.len() > 1 && rng.percent(50) {
+        if others.len() > 1 && rng.percent(ONE_OTHER_REGION_PERCENT) {
             others = vec![rng.pick(&others)];
         }
         let direction = rng.pick(&[Direction::Both, Direction::Both, Direction::In, Direction::Out]);

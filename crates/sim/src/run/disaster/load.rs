@@ -188,14 +188,16 @@ impl Load {
     /// Creates a multi-Region key, or generates a data key under a recent key and then replicates that key, moves its
     /// primary or rotates it. Returns `None` if a request fails.
     async fn change_random_key(&self, api: &mut RecordingClient, rng: &mut SeededRng) -> Option<()> {
+        const NEW_KEY_PERCENT: u64 = 4;
+
         let region = rng.index(self.inventory.region_count());
         let target = rng.index(self.inventory.region_count());
         let age = rng.index(RECENT_KEYS);
         let recent_key = self.keys.borrow().iter().rev().nth(age).cloned();
 
-        // Create a key in 4% of the calls, and whenever too few keys exist.
+        // Create a key sometimes, and whenever too few keys exist.
         let key = match recent_key {
-            Some(key) if !rng.percent(4) => key,
+            Some(key) if !rng.percent(NEW_KEY_PERCENT) => key,
             _ => {
                 let created = self.call(api, region, Operation::CreateKey, json!({ "MultiRegion": true })).await?;
                 self.keys.borrow_mut().push(created["KeyMetadata"]["KeyId"].as_str()?.to_owned());

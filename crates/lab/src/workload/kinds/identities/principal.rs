@@ -121,6 +121,8 @@ fn role_layers(rng: &mut SeededRng, cluster: &ClusterMap, name: &str) -> Vec<Lay
 }
 
 fn user_layers(rng: &mut SeededRng, cluster: &ClusterMap, name: &str) -> Vec<Layer> {
+    const EXPLICIT_DENY_PERCENT: u64 = 50;
+
     let user = ("UserName", name);
     let mut layers = vec![layer(["CreateUser", "DeleteUser"], &[user], None)];
     layers.extend(permission(rng, cluster, "User", user));
@@ -129,7 +131,7 @@ fn user_layers(rng: &mut SeededRng, cluster: &ClusterMap, name: &str) -> Vec<Lay
     let position = rng.pick(&[1, layers.len()]);
     layers.insert(position, layer(["CreateAccessKey", "DeleteAccessKey"], &[user], None));
 
-    layers.push(if rng.percent(50) {
+    layers.push(if rng.percent(EXPLICIT_DENY_PERCENT) {
         inline_policy("User", user, "Deny")
     } else {
         let mut inactive = layer(["UpdateAccessKey"; 2], &[user], Some(("Status", "Inactive".to_owned())));
@@ -157,10 +159,12 @@ impl Principal {
 
     /// Chooses the next write. Most writes continue in the direction of the previous one, so that both ends are reached.
     pub(super) fn next_write(&mut self, rng: &mut SeededRng) -> Write {
+        const TURN_AROUND_PERCENT: u64 = 15;
+
         self.is_rising = match self.depth {
             0 => true,
             depth if depth == self.layers.len() => false,
-            _ => self.is_rising != rng.percent(15),
+            _ => self.is_rising != rng.percent(TURN_AROUND_PERCENT),
         };
 
         let mut write = if self.is_rising {
