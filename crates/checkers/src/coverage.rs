@@ -181,28 +181,28 @@ pub fn coverage_of(operation: Operation, member: &str) -> Option<Coverage> {
 }
 
 /// Adds the names of the members of a response that are unchecked or not listed.
-fn add_unchecked_members(operation: Operation, value: &Value, parts: &mut BTreeSet<String>) {
+fn add_unchecked_members(operation: Operation, value: &Value, aspects: &mut BTreeSet<String>) {
     for item in value.as_array().into_iter().flatten() {
-        add_unchecked_members(operation, item, parts);
+        add_unchecked_members(operation, item, aspects);
     }
     for (name, member) in value.as_object().into_iter().flatten() {
         let is_structure =
             member.is_object() || member.as_array().is_some_and(|items| items.iter().all(Value::is_object));
         match coverage_of(operation, name) {
             Some(Modeled | Timeless) => {}
-            None if is_structure => add_unchecked_members(operation, member, parts),
-            Some(Coverage::Unchecked(_)) | None => drop(parts.insert(name.clone())),
+            None if is_structure => add_unchecked_members(operation, member, aspects),
+            Some(Coverage::Unchecked(_)) | None => drop(aspects.insert(name.clone())),
         }
     }
 }
 
 /// Returns the parts of a successful call's response that no checker covers.
-fn unchecked_parts(call: &Call, response: &Value) -> BTreeSet<String> {
+fn unchecked_aspects(call: &Call, response: &Value) -> BTreeSet<String> {
     let Some(operation) = call.kms_operation() else {
         return ["an unknown operation".to_owned()].into();
     };
-    let mut parts = BTreeSet::new();
-    add_unchecked_members(operation, response, &mut parts);
+    let mut aspects = BTreeSet::new();
+    add_unchecked_members(operation, response, &mut aspects);
     // One page does not show what is absent. `lists` checks the pages of some listings together.
     let filters = ["GrantId", "GranteePrincipal", "GranteeServicePrincipal"];
     let is_listing_checked = !is_weak(call)
@@ -213,9 +213,9 @@ fn unchecked_parts(call: &Call, response: &Value) -> BTreeSet<String> {
             _ => false,
         };
     if !is_complete_list(call, response) && !is_listing_checked {
-        parts.insert("omitted items".to_owned());
+        aspects.insert("omitted items".to_owned());
     }
-    parts
+    aspects
 }
 
 /// Counts the responses that were not fully checked, by operation. `checks_weak_reads` tells whether the run has a
@@ -224,19 +224,19 @@ pub(super) fn count_unchecked(history: &History<'_>, checks_weak_reads: bool) ->
     let mut counts: BTreeMap<String, Unchecked> = BTreeMap::new();
     for (number, call) in history.calls.iter().enumerate() {
         let response = call.outcome.response();
-        let mut parts = response.map_or_else(BTreeSet::new, |body| unchecked_parts(call, body));
+        let mut aspects = response.map_or_else(BTreeSet::new, |body| unchecked_aspects(call, body));
         let skipped = history.model().unchecked.get(&number);
-        parts.extend(skipped.into_iter().flatten().cloned());
+        aspects.extend(skipped.into_iter().flatten().cloned());
         if let Some(Authorization::Unchecked) = history.authorizations().get(&number) {
-            parts.insert("authorization".to_owned());
+            aspects.insert("authorization".to_owned());
         }
         if is_weak(call) && call.node.is_none() && call.outcome.is_definite() && !checks_weak_reads {
-            parts.insert("a weak read from an unknown node".to_owned());
+            aspects.insert("a weak read from an unknown node".to_owned());
         }
-        if !parts.is_empty() {
+        if !aspects.is_empty() {
             let unchecked = counts.entry(call.operation.clone()).or_default();
             unchecked.responses += 1;
-            unchecked.parts.append(&mut parts);
+            unchecked.aspects.append(&mut aspects);
         }
     }
     counts
@@ -267,14 +267,14 @@ mod tests {
         let model: Value = serde_json::from_str(model).unwrap();
         for operation in Operation::ALL {
             let output = &model["operations"][operation.name()]["output"];
-            let mut parts = BTreeSet::new();
-            add_unchecked_members(*operation, &full_value(&model["shapes"], output), &mut parts);
-            parts.retain(|member| coverage_of(*operation, member).is_none());
-            assert!(parts.is_empty(), "{operation}: {parts:?}");
+            let mut aspects = BTreeSet::new();
+            add_unchecked_members(*operation, &full_value(&model["shapes"], output), &mut aspects);
+            aspects.retain(|member| coverage_of(*operation, member).is_none());
+            assert!(aspects.is_empty(), "{operation}: {aspects:?}");
         }
-        let mut parts = BTreeSet::new();
+        let mut aspects = BTreeSet::new();
         let response = json!({ "KeyMetadata": { "KeyState": "Enabled", "Color": "red" } });
-        add_unchecked_members(DescribeKey, &response, &mut parts);
-        assert_eq!(Vec::from_iter(parts), ["Color"]);
+        add_unchecked_members(DescribeKey, &response, &mut aspects);
+        assert_eq!(Vec::from_iter(aspects), ["Color"]);
     }
 }

@@ -1,5 +1,5 @@
-//! The record of a run: the clients' requests and responses, the injected faults, the observations of the nodes, and
-//! the results of the checks.
+//! What a run leaves behind: the clients' requests and responses, the injected faults, the observations of the nodes,
+//! and the results of the checks.
 //!
 //! Simulations and runs on real processes produce the same [`Experiment`]. The checkers read it, the report renders it,
 //! and `--history` writes it as JSON. Times are in microseconds since the start of the run.
@@ -39,7 +39,7 @@ pub const MATERIAL_TAG: &str = "_custom_key_material_";
 /// The prefix of the names of the clients that stand for the application under test.
 pub const PROGRAM_CLIENT_PREFIX: &str = "program-";
 
-/// The record of a finished run.
+/// A finished run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Experiment {
     /// A one-line title.

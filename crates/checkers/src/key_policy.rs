@@ -109,8 +109,8 @@ impl<'c> Caller<'c> {
             _ if resource == "root" => Match::Yes,
             Identity::Role(role) if resource.strip_prefix("role/") == Some(role) => Match::Yes,
             // The resource may be a session of the role, or the role with a path.
-            Identity::Role(role) if resource.split('/').any(|part| part == role) => Match::Maybe,
-            Identity::LimitedRole(role) if resource.split('/').any(|part| part.eq_ignore_ascii_case(role)) => {
+            Identity::Role(role) if resource.split('/').any(|segment| segment == role) => Match::Maybe,
+            Identity::LimitedRole(role) if resource.split('/').any(|segment| segment.eq_ignore_ascii_case(role)) => {
                 Match::Maybe
             }
             Identity::Root | Identity::Role(_) | Identity::LimitedRole(_) => Match::No,

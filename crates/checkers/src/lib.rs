@@ -442,9 +442,9 @@ impl ResultBuilder {
         } else {
             CheckVerdict::True
         };
-        let mut summary_parts = if checked_nothing { vec!["nothing to check".to_owned()] } else { Vec::new() };
-        summary_parts.extend(self.unknown);
-        summary_parts.extend(self.remarks);
-        CheckResult { checker: self.checker.into(), verdict, about: summary_parts.join("; "), findings: self.findings }
+        let mut clauses = if checked_nothing { vec!["nothing to check".to_owned()] } else { Vec::new() };
+        clauses.extend(self.unknown);
+        clauses.extend(self.remarks);
+        CheckResult { checker: self.checker.into(), verdict, about: clauses.join("; "), findings: self.findings }
     }
 }

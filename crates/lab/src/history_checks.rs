@@ -28,7 +28,7 @@ pub fn checkers() -> Vec<Checker> {
 /// experiment.
 pub fn run_checkers(experiment: &mut Experiment, expected: BTreeMap<String, CheckVerdict>) {
     // The checkers do not know the kinds of faults. Looking the kind up here also covers the faults that an application
-    // injected, and the records of earlier versions.
+    // injected, and the histories of earlier versions.
     for fault in &mut experiment.faults {
         fault.ends_sessions = fault.known_kind().map(FaultKind::ends_sessions);
     }

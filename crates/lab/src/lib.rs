@@ -29,5 +29,5 @@ pub mod sweep;
 pub mod workload;
 mod wrapping;
 
-// The record of a run is part of the lab's interface.
+// The experiment is part of the lab's interface.
 pub use keyrum_checkers::{animation, conclusion, experiment, formatting, space_time};

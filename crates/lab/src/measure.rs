@@ -287,8 +287,8 @@ fn availability(calls: &[LogicalCall<'_>]) -> Option<f64> {
     percent(available_us, calls.iter().map(|call| call.weight_us).sum())
 }
 
-fn percent(part: f64, whole: u64) -> Option<f64> {
-    (whole > 0).then(|| 100.0 * (part / whole as f64))
+fn percent(amount: f64, whole: u64) -> Option<f64> {
+    (whole > 0).then(|| 100.0 * (amount / whole as f64))
 }
 
 /// Returns the elections, as the new leader's first observation of itself. Each Region's first election is omitted.
@@ -418,7 +418,7 @@ mod tests {
             ]
             .map(member)
             .into(),
-            ..metrics::tests::record(events)
+            ..metrics::tests::run_with(events)
         };
 
         // Real clients go on calling while the lab restarts a node, and `expect metric` must see those calls.

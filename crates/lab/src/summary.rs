@@ -1,6 +1,6 @@
 //! The summary that every output of the lab opens with: the scenario's question, and the few values that answer it.
 //!
-//! A scenario supplies only labels. Every value comes from the record of the run, so a changed experiment cannot keep
+//! A scenario supplies only labels. Every value comes from the run itself, so a changed experiment cannot keep
 //! an old answer. Values flow one way, and nothing reads a text back:
 //!
 //! ```text
@@ -8,8 +8,8 @@
 //! ```
 
 mod losses;
-mod record;
 mod row;
+mod run_reader;
 #[cfg(test)]
 mod tests;
 
@@ -24,9 +24,9 @@ use crate::formatting::count;
 use crate::measure::{Measurements, Metric, OPERATIONS_RULE};
 use crate::scenario::Scenario;
 use crate::wrapping::wrap;
-use record::Record;
 use row::NOT_REACHED;
 pub(crate) use row::{Rank, Row, Source};
+use run_reader::RunReader;
 
 /// The width of a summary, in characters.
 const WIDTH: usize = 100;
@@ -114,48 +114,48 @@ impl Summary {
         metrics: &[&Metric],
         adds_defaults: bool,
     ) -> Self {
-        let record = Record::new(experiment, seed);
+        let reader = RunReader::new(experiment, seed);
         let measured = LazyCell::new(|| Measurements::of(experiment));
         let question = scenario.and_then(|scenario| Some(scenario.question.as_ref()?.changed_by(&scenario.overrides)));
         let mut summary = Self { faults: describe_faults(experiment), seeds: vec![seed], ..Self::default() };
         summary.has_held_traffic = experiment.faults.iter().any(|fault| fault.is_holding_partition);
 
-        let mut rows = record.script_rows(match scenario.and_then(Scenario::script) {
+        let mut rows = reader.script_rows(match scenario.and_then(Scenario::script) {
             Some(script) if question.is_some() || !script.labels.by_line.is_empty() => script.answer_labels(),
             _ => BTreeMap::new(),
         });
-        rows.extend(losses::rows(&record, experiment));
+        rows.extend(losses::rows(&reader, experiment));
         if let Some(question) = question {
-            rows.extend(record.damaged_node_row());
-            for part in question.answer.iter().map(toml::Spanned::get_ref) {
-                let label = part.label.as_deref();
+            rows.extend(reader.damaged_node_row());
+            for item in question.answer.iter().map(toml::Spanned::get_ref) {
+                let label = item.label.as_deref();
                 if metrics.is_empty()
-                    && let Some(metric) = part.metric.as_deref().and_then(Metric::named)
+                    && let Some(metric) = item.metric.as_deref().and_then(Metric::named)
                 {
-                    rows.push(record.metric_row(metric, label, &measured));
+                    rows.push(reader.metric_row(metric, label, &measured));
                 }
-                rows.extend(part.checker.as_deref().map(|name| record.checker_row(name, label)));
+                rows.extend(item.checker.as_deref().map(|name| reader.checker_row(name, label)));
             }
             summary.question = Some(question.text);
             summary.setup = question.setup;
 
-            if let Some(reason) = scenario.and_then(|scenario| record.why_unreached(scenario)) {
+            if let Some(reason) = scenario.and_then(|scenario| reader.why_unreached(scenario)) {
                 summary.unreached.insert(seed, reason);
                 rows.iter_mut().filter(|row| row.rank == Rank::Asked).for_each(|row| row.withhold(seed));
             }
         }
-        rows.extend(metrics.iter().map(|metric| record.metric_row(metric, None, &measured)));
+        rows.extend(metrics.iter().map(|metric| reader.metric_row(metric, None, &measured)));
 
         let is_unanswered = summary.question.is_some() && rows.iter().all(|row| row.rank != Rank::Asked);
         if metrics.is_empty() && adds_defaults || is_unanswered {
             let names = if is_only_application(experiment) { &APPLICATION_METRICS[..] } else { &DEFAULT_METRICS[..] };
             for metric in names.iter().copied().filter_map(Metric::named) {
-                rows.push(Row { rank: Rank::DefaultMetric, ..record.metric_row(metric, None, &measured) });
+                rows.push(Row { rank: Rank::DefaultMetric, ..reader.metric_row(metric, None, &measured) });
             }
         }
 
         if let Some(first_metric) = rows.iter().position(|row| matches!(row.source, Source::Metric(_)))
-            && let Some(row) = record.key_store_row()
+            && let Some(row) = reader.key_store_row()
         {
             rows.insert(first_metric, Row { rank: rows[first_metric].rank, ..row });
         }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Verdict;
 
-/// A verdict, and those of its parts that the public JSON omits.
+/// A verdict, and those of its fields that the public JSON omits.
 #[derive(Serialize, Deserialize)]
 pub struct ChildResult {
     verdict: Verdict,

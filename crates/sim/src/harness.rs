@@ -61,7 +61,7 @@ impl SimOptions {
         self
     }
 
-    /// Runs the simulation, and returns the record of its calls and faults. If the run does not pass, panics with its
+    /// Runs the simulation, and returns the experiment with its calls and faults. If the run does not pass, panics with its
     /// report, which lists the script's lines, the faults and the elections in order of time.
     pub fn pass(self) -> Experiment {
         let (verdict, experiment) = record(self);

@@ -49,7 +49,7 @@ impl Series {
         for (operation, unchecked) in &verdict.unchecked {
             let total = self.unchecked.entry(operation.clone()).or_default();
             total.responses += unchecked.responses;
-            total.parts.extend(unchecked.parts.iter().cloned());
+            total.aspects.extend(unchecked.aspects.iter().cloned());
         }
         self.tally.add(verdict.seed, Some(verdict.status));
 
@@ -288,14 +288,14 @@ mod tests {
         assert_eq!((series.runs(), series.exit_code()), (3, 1));
 
         let text = series.to_string();
-        for part in [
+        for expected in [
             "3 seeds: 1 passed, 1 FAILED (5), 1 ended without a verdict (6)",
             "1.0 simulated minutes",
             "caught up at most 5 ms after",
             "faults: 9 isolate (4 without effect)",
             "calls: 20 in total,",
         ] {
-            assert!(text.contains(part), "{part:?} is not in: {text}");
+            assert!(text.contains(expected), "{expected:?} is not in: {text}");
         }
     }
 

@@ -112,15 +112,16 @@ impl fmt::Display for Mismatch {
 pub struct Unchecked {
     /// The number of such responses.
     pub responses: usize,
-    /// The members, errors and other parts that were not checked.
-    pub parts: BTreeSet<String>,
+    /// The members, errors and other aspects that were not checked.
+    #[serde(rename = "parts")]
+    pub aspects: BTreeSet<String>,
 }
 
 /// Describes the unchecked responses of a run in one line, or returns `None` if there are none.
 pub fn describe_unchecked(unchecked: &BTreeMap<String, Unchecked>) -> Option<String> {
     let operations = unchecked
         .iter()
-        .map(|(operation, unchecked)| format!("{} {operation} ({})", unchecked.responses, list(&unchecked.parts)));
+        .map(|(operation, unchecked)| format!("{} {operation} ({})", unchecked.responses, list(&unchecked.aspects)));
     let operations: Vec<String> = operations.collect();
     (!operations.is_empty()).then(|| operations.join("; "))
 }

@@ -196,11 +196,11 @@ impl<'t> Translator<'t> {
         }
     }
 
-    /// Records that the history gives no way to check this part of the call's response.
-    pub(super) fn skip(&mut self, part: &str) {
+    /// Records that the history gives no way to check this aspect of the call's response.
+    pub(super) fn skip(&mut self, aspect: &str) {
         if self.call.outcome.is_definite() {
-            let parts = self.model.unchecked.entry(self.number).or_default();
-            parts.insert(part.to_owned());
+            let aspects = self.model.unchecked.entry(self.number).or_default();
+            aspects.insert(aspect.to_owned());
         }
     }
 

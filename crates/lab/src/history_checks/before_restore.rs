@@ -23,7 +23,7 @@ pub(super) fn run_checkers(experiment: &mut Experiment, restored_at_us: u64, exp
     for call in later.filter(|call| call.outcome.is_definite() && !experiment.unmeasured.contains(&call.client)) {
         let unchecked = before.unchecked.entry(call.operation.clone()).or_default();
         unchecked.responses += 1;
-        unchecked.parts.insert("after a restore".to_owned());
+        unchecked.aspects.insert("after a restore".to_owned());
     }
     experiment.unchecked = before.unchecked;
     experiment.check_results = before.check_results;

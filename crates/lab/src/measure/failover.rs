@@ -1,6 +1,6 @@
 //! Attributes each election to the fault that caused it, and measures the time from that fault to the new leader.
 //!
-//! The record does not say why a Region lost its leader. Among overlapping faults, the cause is therefore the one that
+//! An experiment does not say why a Region lost its leader. Among overlapping faults, the cause is therefore the one that
 //! threatened the old leader most, unless that leader went on serving writes in spite of it for 2 seconds.
 
 use std::cmp::Reverse;

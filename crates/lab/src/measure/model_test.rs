@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::Measurements;
-use super::metrics::tests::{call, record};
+use super::metrics::tests::{call, run_with};
 use crate::experiment::{Call, Experiment};
 use crate::seeded_rng::SeededRng;
 
@@ -89,7 +89,7 @@ impl Model {
         }
     }
 
-    /// Returns the record, and whether each served read was stale. One more client reads as a `random` one does.
+    /// Returns the run, and whether each served read was stale. One more client reads as a `random` one does.
     fn run(&self, rng: &mut SeededRng) -> (Experiment, Vec<bool>) {
         let Range { start, end } = self.fault_ms;
         let fault = match self.effect {
@@ -99,7 +99,7 @@ impl Model {
             Effect::DeadNode => "crash @1".to_owned(),
             Effect::Errors(_) => "answer".to_owned(),
         };
-        let mut run = record(&format!("20 30 DisableKey, {start} {end} fault {fault}"));
+        let mut run = run_with(&format!("20 30 DisableKey, {start} {end} fault {fault}"));
         run.load_until_us = (START_MS + self.run_ms) * 1_000;
         run.unmeasured = [0, self.clients as usize + 1].into();
 

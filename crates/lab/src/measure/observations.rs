@@ -225,14 +225,15 @@ impl<'e> Observations<'e> {
         let stale = self.stale_ages.iter().flatten();
         let in_fault = |at_us| self.experiment.faults.iter().any(|fault| Period::of(fault).overlaps(at_us, at_us));
 
-        let mut parts = vec![format!("{} of {}", stale.clone().count(), self.served_reads)];
+        let mut phrases = vec![format!("{} of {}", stale.clone().count(), self.served_reads)];
         if (1..self.served_reads).contains(&(weak.clone().count() as u64)) {
-            parts.push(format!("{} were local or eventual", weak.clone().count()));
+            phrases.push(format!("{} were local or eventual", weak.clone().count()));
         }
         if let exposed @ 1.. = weak.filter(|call| in_fault(call.start_us)).count() {
-            parts.push(format!("in faults {} of {exposed}", stale.filter(|age| in_fault(age.period.until_us)).count()));
+            phrases
+                .push(format!("in faults {} of {exposed}", stale.filter(|age| in_fault(age.period.until_us)).count()));
         }
-        parts
+        phrases
     }
 
     /// Counts the clients that tried for much longer than the longest outage, or says how little that outage proves.
@@ -288,7 +289,7 @@ impl<'e> Observations<'e> {
         let hides_change = |region: &str, pause: Period| {
             let faults = self.experiment.faults.iter().filter(|fault| is_in_region(fault, region));
             let mut hidden = faults.map(|fault| Period::of(fault).intersection(pause.from_us, pause.until_us));
-            pause.length_us() >= STALL_US && hidden.any(|part| part.length_us() >= BRIEF_FAULT_US)
+            pause.length_us() >= STALL_US && hidden.any(|period| period.length_us() >= BRIEF_FAULT_US)
                 || self.elections.iter().any(|won| won.region == region && pause.overlaps(won.at_us, won.at_us))
         };
         let misses_change = self.timelines.iter().any(|(region, both)| {

@@ -133,13 +133,13 @@ impl fmt::Display for Measurements {
 
 /// Returns a warning if so much time was unobserved that other metrics could mislead. `value` returns a metric by name.
 pub(crate) fn unobserved_note(value: impl Fn(&str) -> Option<f64>) -> Option<String> {
-    let parts = ["write", "read"].into_iter().filter_map(|calls| {
+    let shares = ["write", "read"].into_iter().filter_map(|calls| {
         let percent = value(&format!("{calls}_unobserved_percent"))?;
         (percent >= NOTABLE_UNOBSERVED_PERCENT).then(|| format!("{calls}s for {} %", format_rounded(percent)))
     });
-    let parts = parts.reduce(|writes, reads| format!("{writes} and {reads}"))?;
+    let shares = shares.reduce(|writes, reads| format!("{writes} and {reads}"))?;
     Some(format!(
-        "No call observed {parts} of the time. Availabilities omit that time, and outages may be longer than measured."
+        "No call observed {shares} of the time. Availabilities omit that time, and outages may be longer than measured."
     ))
 }
 

@@ -72,10 +72,10 @@ impl Model {
             (ReadBack::RetirableGrants, self.grants != lag.grants),
         ]);
         for key in self.changed_keys(lag) {
-            read_backs.extend(self.changed_parts_of_key(key, lag));
+            read_backs.extend(self.read_backs_of_key(key, lag));
         }
         for entity in self.changed_entities(lag) {
-            read_backs.extend(self.changed_parts_of_entity(entity, lag));
+            read_backs.extend(self.read_backs_of_entity(entity, lag));
         }
         read_backs
     }
@@ -104,7 +104,7 @@ impl Model {
             .collect()
     }
 
-    fn changed_parts_of_key(&self, key: KeyIndex, lag: &Lag) -> Vec<ReadBack> {
+    fn read_backs_of_key(&self, key: KeyIndex, lag: &Lag) -> Vec<ReadBack> {
         use ReadBack::*;
         let new = &self.keys[key];
         let old = &lag.keys[key];
@@ -120,7 +120,7 @@ impl Model {
         ])
     }
 
-    fn changed_parts_of_entity(&self, entity: EntityIndex, lag: &Lag) -> Vec<ReadBack> {
+    fn read_backs_of_entity(&self, entity: EntityIndex, lag: &Lag) -> Vec<ReadBack> {
         use ReadBack::*;
         let new = &self.entities[entity];
         let old = &lag.entities[entity];
@@ -128,30 +128,30 @@ impl Model {
             return vec![Entities(new.kind)];
         }
 
-        let mut parts = changed(&[
+        let mut read_backs = changed(&[
             (AccessKeys(entity), new.access_keys != old.access_keys),
             (InlinePolicies(entity), new.inline_policies != old.inline_policies),
             (Versions(entity), new.versions != old.versions),
         ]);
         for &other in new.links.symmetric_difference(&old.links) {
-            parts.push(match self.entities[other].kind {
+            read_backs.push(match self.entities[other].kind {
                 Kind::Group => Groups(entity),
                 Kind::Policy => AttachedPolicies(entity),
                 Kind::User | Kind::Role | Kind::InstanceProfile => Attributes(entity),
             });
             if !self.entities[other].is_deleted {
-                parts.push(Referrers(other));
+                read_backs.push(Referrers(other));
             }
         }
 
         // The attributes are everything else.
-        if parts.is_empty() {
-            parts.push(Attributes(entity));
+        if read_backs.is_empty() {
+            read_backs.push(Attributes(entity));
         }
         if old.is_deleted || new.name != old.name {
-            parts.push(Entities(new.kind));
+            read_backs.push(Entities(new.kind));
         }
-        parts
+        read_backs
     }
 
     pub(super) async fn read_back(&mut self, region: RegionIndex, read_back: ReadBack) -> Step {

@@ -29,7 +29,7 @@ pub fn html(comparison: &Comparison) -> String {
         .into_iter()
         .filter_map(|(name, text)| Some(format!("<div><dt>{name}</dt><dd>{}</dd></div>", Html(&text?))));
 
-    let parts = [
+    let fragments = [
         ("mechanism", comparison.mechanism.to_string()),
         ("rule", Html(comparison.profile().rule).to_string()),
         ("summary", verdict_line(verdict, &comparison.headline())),
@@ -43,7 +43,7 @@ pub fn html(comparison: &Comparison) -> String {
         ("scenario", source.map_or_default(|source| super::source::scenario(&source.scenario, &source.version))),
         ("measurements", measurements(comparison)),
     ];
-    fill_template(include_str!("comparison.html"), &parts)
+    fill_template(include_str!("comparison.html"), &fragments)
 }
 
 /// Returns each run's status, findings and script timeline.

@@ -82,7 +82,7 @@ pub(crate) fn html_with(experiment: &Experiment, summary: &Summary) -> String {
     let panel_class = |is_empty: bool| if is_empty { "panel empty" } else { "panel" };
 
     // Each placeholder of `page.html`, and the text that replaces it.
-    let parts = [
+    let fragments = [
         ("script", SCRIPT.to_owned()),
         ("title", Html(title).to_string()),
         ("kind", if experiment.simulated { "simulated run" } else { "run on real processes" }.to_owned()),
@@ -107,7 +107,7 @@ pub(crate) fn html_with(experiment: &Experiment, summary: &Summary) -> String {
         ("faults", sections::faults(experiment)),
         ("data", escape_for_script(&data)),
     ];
-    fill_template(PAGE, &parts)
+    fill_template(PAGE, &fragments)
 }
 
 /// Folds a section under its heading. An empty section stays empty.
@@ -128,21 +128,21 @@ fn content_security_policy() -> String {
     )
 }
 
-/// Replaces each `{{name}}` placeholder in a template with the part of that name. Inserted text is not scanned for
-/// placeholders. The parts `policy` and `style` are predefined, as the Content-Security-Policy and the style sheet.
-pub fn fill_template(template: &str, parts: &[(&str, String)]) -> String {
+/// Replaces each `{{name}}` placeholder in a template with the fragment of that name. Inserted text is not scanned for
+/// placeholders. The fragments `policy` and `style` are predefined, as the Content-Security-Policy and the style sheet.
+pub fn fill_template(template: &str, fragments: &[(&str, String)]) -> String {
     let predefined = [("policy", content_security_policy()), ("style", STYLE.clone())];
-    let parts: Vec<_> = predefined.iter().chain(parts).collect();
-    let mut page = String::with_capacity(parts.iter().map(|(_, part)| part.len()).sum());
+    let fragments: Vec<_> = predefined.iter().chain(fragments).collect();
+    let mut page = String::with_capacity(fragments.iter().map(|(_, fragment)| fragment.len()).sum());
     let mut rest = template;
     while let Some((before, after)) = rest.split_once("{{") {
         let (name, after) = after.split_once("}}").expect("every placeholder in a template is closed");
-        let (_, part) = parts
+        let (_, fragment) = fragments
             .iter()
-            .find(|(part_name, _)| *part_name == name)
-            .expect("the caller provides a part for every placeholder");
+            .find(|(fragment_name, _)| *fragment_name == name)
+            .expect("the caller provides a fragment for every placeholder");
         page.push_str(before);
-        page.push_str(part);
+        page.push_str(fragment);
         rest = after;
     }
     page.push_str(rest);

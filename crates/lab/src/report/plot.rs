@@ -213,7 +213,7 @@ fn legend_shapes(sweep: &Sweep) -> String {
     svg
 }
 
-/// Returns a round step that divides the range from zero to `max` into at most five parts.
+/// Returns a round step that divides the range from zero to `max` into at most five intervals.
 fn tick_step(max: f64) -> f64 {
     let step_min = max.max(1.0) / 5.0;
     let magnitude = 10_f64.powf(step_min.log10().floor());

@@ -165,8 +165,9 @@ fn figure(subject: Subject<'_>, messages: &str) -> String {
         let [from, until] = [period.start(), period.end()].map(|ms| format_time(ms * 1_000));
         excerpt = format!("<p class=\"note excerpt\">Only the part from {from} to {until} fits in the diagram.</p>\n");
     }
-    let parts = [("excerpt", excerpt), ("svg", draw::svg(&nodes, &panels, &period)), ("messages", messages.to_owned())];
-    super::fill_template(include_str!("space_time.html"), &parts)
+    let fragments =
+        [("excerpt", excerpt), ("svg", draw::svg(&nodes, &panels, &period)), ("messages", messages.to_owned())];
+    super::fill_template(include_str!("space_time.html"), &fragments)
 }
 
 /// Removes from the panels what is outside the period.

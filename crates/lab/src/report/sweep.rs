@@ -65,7 +65,7 @@ pub fn html(sweep: &Sweep) -> String {
         .map(|opening| format!("<figure>{}</figure>\n", plot::inline(sweep, &opening)));
     let setup = sweep.answer_notes().into_iter().chain([sweep.seeds_note()]);
 
-    let parts = [
+    let fragments = [
         ("kind", if sweep.has_application { "sweep of an application" } else { "simulated sweep" }.to_owned()),
         ("heading", Html(sweep.heading()).to_string()),
         ("answer", answer_table(sweep, &answer)),
@@ -85,7 +85,7 @@ pub fn html(sweep: &Sweep) -> String {
         ("notes", Html(&sweep.metric_notes().join(" ")).to_string()),
         ("commands", commands),
     ];
-    fill_template(include_str!("sweep.html"), &parts)
+    fill_template(include_str!("sweep.html"), &fragments)
 }
 
 /// Returns the header and the rows of the answer.

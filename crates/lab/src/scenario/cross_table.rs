@@ -11,7 +11,7 @@ use keyrum_state::FEATURE_LEVEL_SUPPORTED;
 use keyrum_types::Region;
 use toml::Spanned;
 
-use super::question::AnswerPart;
+use super::question::AnswerItem;
 use super::{ExecutionMode, ExpectedVerdict, Scenario, ValidationError, offset_if_true};
 use crate::experiment::CheckVerdict;
 use crate::formatting::list;
@@ -51,7 +51,7 @@ impl Scenario {
     /// Returns whether an `[[expect]]` table or the answer names a checker.
     pub fn names_checker(&self, checker: &str) -> bool {
         let mut answer = self.question.iter().flat_map(|question| &question.answer);
-        answer.any(|part| part.get_ref().checker.as_deref() == Some(checker))
+        answer.any(|item| item.get_ref().checker.as_deref() == Some(checker))
             || self.expectations.iter().any(|expectation| expectation.get_ref().checker == checker)
     }
 
@@ -172,8 +172,8 @@ impl Scenario {
         link::check(&self.links, &regions.iter().collect())?;
 
         let known: Vec<&str> = checkers().iter().map(|checker| checker.name).chain(LIVE_CHECKS).collect();
-        for part in self.question.iter().flat_map(|question| &question.answer) {
-            check_answer_part(part.get_ref(), &known).map_err(|message| (part.span().start, message))?;
+        for item in self.question.iter().flat_map(|question| &question.answer) {
+            check_answer_item(item.get_ref(), &known).map_err(|message| (item.span().start, message))?;
         }
 
         let mut seen = BTreeSet::new();
@@ -191,9 +191,9 @@ impl Scenario {
     }
 }
 
-/// Checks that a part of the answer names one metric, or one of these checkers.
-fn check_answer_part(part: &AnswerPart, checkers: &[&str]) -> Result<(), String> {
-    match (&part.metric, &part.checker) {
+/// Checks that an item of the answer names one metric, or one of these checkers.
+fn check_answer_item(item: &AnswerItem, checkers: &[&str]) -> Result<(), String> {
+    match (&item.metric, &item.checker) {
         (Some(name), None) => Metric::parse(name).map(drop),
         (None, Some(name)) if checkers.contains(&name.as_str()) => Ok(()),
         (None, Some(name)) => Err(format!("there is no checker {name:?}; the checkers are {}", list(checkers))),

@@ -93,7 +93,7 @@ pub enum StoreFiles {
     Log,
     /// The snapshot.
     Snapshot,
-    /// The file that counts the log's acknowledged records.
+    /// The file that counts the log's acknowledged frames.
     Mark,
     /// All of these, and the event history.
     All,

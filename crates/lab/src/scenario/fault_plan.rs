@@ -158,7 +158,7 @@ impl FaultPlan {
         }
     }
 
-    /// Returns the record of a fault that starts at `from_us`. Its nodes must already be resolved.
+    /// Returns the window of a fault that starts at `from_us`. Its nodes must already be resolved.
     pub fn window(&self, from_us: u64) -> FaultWindow {
         FaultWindow {
             kind: self.kind.name().into(),
@@ -183,7 +183,7 @@ impl FaultPlan {
         }
     }
 
-    /// Converts a `time-passes` fault into the record of a script's `clock advance` line.
+    /// Converts a `time-passes` fault into one that only records a script's `clock advance` line.
     pub(crate) fn to_clock_advance(&self) -> Self {
         let by_ms = self.advance_ms();
         let words = ["clock advance".to_owned(), compact_duration(Duration::from_millis(by_ms))];

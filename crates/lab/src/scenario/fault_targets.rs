@@ -221,7 +221,7 @@ pub(super) fn party<T: Clone + Into<NodeOrRegion>>(target: &OrLeader<T>) -> Part
 
 /// Returns whether an event supplies a part of this target, as in `event-node` or `event-region/leader`.
 pub(crate) fn is_event_target(word: &str) -> bool {
-    word.split('/').any(|part| part == EVENT_REGION || part == EVENT_NODE)
+    word.split('/').any(|segment| segment == EVENT_REGION || segment == EVENT_NODE)
 }
 
 /// Returns a word with placeholders for what an event supplies, which [`Targets::of`] removes again.

@@ -21,13 +21,13 @@ pub struct Question {
     pub setup: String,
     /// The metrics and checkers that answer the question.
     #[serde(default)]
-    pub(crate) answer: Vec<Spanned<AnswerPart>>,
+    pub(crate) answer: Vec<Spanned<AnswerItem>>,
 }
 
 /// One part of the answer. It names either a metric or a checker.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table such as `metric = \"p50_ms\"` in braces")]
-pub(crate) struct AnswerPart {
+pub(crate) struct AnswerItem {
     /// A metric to show, such as `"write_outage_max_ms"`.
     #[serde(default)]
     pub(crate) metric: Option<String>,

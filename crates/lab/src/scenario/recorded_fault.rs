@@ -1,7 +1,7 @@
-//! Answers questions about the kind of a fault in the record of a run.
+//! Answers questions about the kind of a fault in an experiment.
 //!
-//! A record names the kind, and the name may be unknown: an application can inject any fault of `keyrum fault`, and a
-//! newer version may have written the record. Such a fault is of no kind, and affects no particular component.
+//! An experiment names the kind, and the name may be unknown: an application can inject any fault of `keyrum fault`, and a
+//! newer version may have written the history. Such a fault is of no kind, and affects no particular component.
 
 use super::{Component, FaultKind};
 use crate::experiment::FaultWindow;

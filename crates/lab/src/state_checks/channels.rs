@@ -49,8 +49,8 @@ pub fn check_quiescent(cut: &[&State]) -> Result<(), Finding> {
         let pending = sender.outbox(receiver.region()).count();
         let delivered = sender.channel(receiver.region()).delivered;
         let cursor = receiver.channel(sender.region()).cursor;
-        // The deletion of a key drops its queued record, even if that has arrived and only the receipt was lost. The
-        // sender then has nothing to send again, and never marks the record as delivered.
+        // The deletion of a key drops its queued definition, even if that has arrived and only the receipt was lost. The
+        // sender then has nothing to send again, and never marks the definition as delivered.
         if pending > 0 || delivered > cursor {
             let message = format_args!(
                 "channel from {} to {}: {pending} messages are pending; the sender marked \
@@ -84,8 +84,8 @@ struct Outbox {
 /// `NeverReplaced`.
 #[derive(Clone, PartialEq, Eq)]
 enum Subject {
-    /// The family record: the properties that a multi-Region primary key shares with its replicas.
-    Record(KeyRef),
+    /// The family definition: the properties that a multi-Region primary key shares with its replicas.
+    Definition(KeyRef),
     Confirmation(KeyRef),
     /// The deletion of the key in the sending Region.
     Tombstone(KeyRef),
@@ -102,7 +102,7 @@ fn subject(message: &Message) -> Subject {
     let key = message.key().expect("all other messages concern a key");
     match message {
         Message::Record { .. } | Message::FirstRecord { .. } | Message::ImportedRecord { request: None, .. } => {
-            Subject::Record(key)
+            Subject::Definition(key)
         }
         Message::ImportReport { .. } => Subject::ImportReport(key),
         Message::Confirmation { .. } => Subject::Confirmation(key),
@@ -195,9 +195,9 @@ impl ChannelHistory {
                 outbox.delivered.extend(delivered.into_keys());
             }
             Event::KeyDeleted { key, .. } => {
-                // Deleting a key drops its pending family records, which then never need to be applied.
+                // Deleting a key drops its pending family definitions, which then never need to be applied.
                 for outbox in self.outboxes.values_mut() {
-                    outbox.pending.retain(|_, other| subject(other) != Subject::Record(*key));
+                    outbox.pending.retain(|_, other| subject(other) != Subject::Definition(*key));
                 }
             }
             _ => {}

@@ -16,7 +16,7 @@ const CHECK: &str = "waits";
 
 /// The notification to a primary key that one of its replicas was deleted.
 struct ReplicaDeletionNotice {
-    /// The resulting version of the record that the primary shares with its replicas.
+    /// The resulting version of the family definition that the primary shares with its replicas.
     stamp: Stamp,
     /// When the notification arrived, by the clock of the primary's Region.
     at: UnixMillis,

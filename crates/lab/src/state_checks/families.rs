@@ -3,7 +3,7 @@
 //!
 //! At every instant, a family has at most one primary, and no usable member lacks key material that another usable
 //! member uses. Once all messages are delivered, all members agree on the shared properties. A member never goes back
-//! to an older record of them.
+//! to an older version of them.
 //!
 //! The check inspects a cut: for each Region, the most advanced state that any of its nodes has had up to one common
 //! instant. A message is sent only after some node has applied the entry that sends it, so a cut never contains the

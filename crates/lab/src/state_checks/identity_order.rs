@@ -31,12 +31,12 @@ impl IdentityOrderCheck {
         }
 
         let revision_of = |name: &IdentityName| {
-            let existing = state.identity(name).map(|record| record.revision);
+            let existing = state.identity(name).map(|row| row.revision);
             existing.or_else(|| state.deletion_revision(name))
         };
         if replication.home == *region {
-            for record in state.identities() {
-                self.changes.entry(record.identity.name()).or_default();
+            for row in state.identities() {
+                self.changes.entry(row.identity.name()).or_default();
             }
             for (name, changes) in &mut self.changes {
                 changes.extend(revision_of(name));

@@ -18,7 +18,7 @@ pub const LIMIT_MS: u64 = PURGE_MS_MAX + RPC_MS_MAX;
 /// The files of a running node with a working disk.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LogFiles {
-    /// The size of the log's records.
+    /// The size of the log's frames.
     pub log_bytes: u64,
     /// The size of the latest snapshot.
     pub snapshot_bytes: u64,

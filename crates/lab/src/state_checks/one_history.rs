@@ -14,9 +14,9 @@ const CHECK: &str = "one-history";
 pub struct NodeHistory {
     /// The node's ID.
     pub node: NodeId,
-    /// The first log index that this part covers.
+    /// The first log index that the node has.
     pub first_index: LogIndex,
-    /// The last log index that this part covers.
+    /// The last log index that the node has.
     pub last_index: LogIndex,
     /// The entries in that range that have events.
     pub entries: Vec<HistoryEntry>,
@@ -24,10 +24,10 @@ pub struct NodeHistory {
 
 /// Returns whether the nodes' histories together cover the log from its first entry, without a gap.
 pub fn is_complete(nodes: &[NodeHistory]) -> bool {
-    let mut parts: Vec<_> = nodes.iter().map(|history| (history.first_index, history.last_index)).collect();
-    parts.sort_unstable();
+    let mut ranges: Vec<_> = nodes.iter().map(|history| (history.first_index, history.last_index)).collect();
+    ranges.sort_unstable();
     let mut covered_through = 0;
-    for (first_index, last_index) in parts {
+    for (first_index, last_index) in ranges {
         if first_index > covered_through + 1 {
             return false;
         }
@@ -125,8 +125,8 @@ mod tests {
     /// Catches a history that counts as complete although part of it is lost, or as incomplete although it is not.
     #[test]
     fn a_range_that_no_node_stores_makes_the_history_incomplete() {
-        let part = |first_index, last_index| NodeHistory { last_index, ..node_history(1, first_index, Vec::new()) };
-        assert!(is_complete(&[part(1, 9)]) && is_complete(&[part(5, 9), part(0, 4)]));
-        assert!(!is_complete(&[part(2, 9)]) && !is_complete(&[part(6, 9), part(0, 4)]));
+        let range = |first_index, last_index| NodeHistory { last_index, ..node_history(1, first_index, Vec::new()) };
+        assert!(is_complete(&[range(1, 9)]) && is_complete(&[range(5, 9), range(0, 4)]));
+        assert!(!is_complete(&[range(2, 9)]) && !is_complete(&[range(6, 9), range(0, 4)]));
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::record::Record;
 use super::row::{Row, Source};
+use super::run_reader::RunReader;
 use crate::experiment::{Experiment, LineValue};
 
 /// The most changes that one row names. A history file has all of them.
@@ -11,15 +11,15 @@ const LISTED_MAX: usize = 12;
 
 /// Returns these rows for each restored Region: the number of lost changes, the lost changes of each kind, and the
 /// recovered ones.
-pub(super) fn rows(record: &Record<'_>, experiment: &Experiment) -> Vec<Row> {
-    let row = |label: String, value| record.row(Source::Loss(label.clone()), &label, value);
+pub(super) fn rows(reader: &RunReader<'_>, experiment: &Experiment) -> Vec<Row> {
+    let row = |label: String, value| reader.row(Source::Loss(label.clone()), &label, value);
     let mut rows = Vec::new();
     for (region, losses) in &experiment.losses {
         let mut lost = BTreeMap::<&str, Vec<String>>::new();
         let mut recovered = Vec::new();
         for loss in losses {
             let changes = if loss.is_recovered { &mut recovered } else { lost.entry(&loss.kind).or_default() };
-            changes.push(record.name_ids(&loss.change));
+            changes.push(reader.name_ids(&loss.change));
         }
 
         let lost_count = losses.len() - recovered.len();

@@ -207,24 +207,24 @@ impl Row {
         let runs = seeds(samples.iter()).len();
         let results = count_results(&samples, Sample::shown_text);
 
-        let mut parts = Vec::from_iter(spread(&samples).map(|spread| self.describe_numbers(spread, &samples)));
-        let is_unanimous = parts.is_empty() && results.len() == 1 && !matches!(self.source, Source::Earlier(_));
-        if !parts.is_empty() && !results.is_empty() {
+        let mut phrases = Vec::from_iter(spread(&samples).map(|spread| self.describe_numbers(spread, &samples)));
+        let is_unanimous = phrases.is_empty() && results.len() == 1 && !matches!(self.source, Source::Earlier(_));
+        if !phrases.is_empty() && !results.is_empty() {
             // The numbers themselves can be the rare result.
             let measuring = seeds(samples.iter().filter(|sample| sample.number().is_some()));
             if 2 * measuring.len() < runs {
-                parts[0].extend(measuring.first().map(|seed| format!(" (seed {seed})")));
+                phrases[0].extend(measuring.first().map(|seed| format!(" (seed {seed})")));
             }
         }
         for (result, Occurrences { times, seeds }) in results {
-            let is_rare = seeds.len() < runs && (!parts.is_empty() || 2 * seeds.len() <= runs);
-            parts.push(match seeds.first() {
+            let is_rare = seeds.len() < runs && (!phrases.is_empty() || 2 * seeds.len() <= runs);
+            phrases.push(match seeds.first() {
                 _ if is_unanimous => result,
                 Some(seed) if is_rare => format!("{times} x {result} (seed {seed})"),
                 _ => format!("{times} x {result}"),
             });
         }
-        (list(parts) + &self.describe_wait_results()).replace(char::is_control, " ")
+        (list(phrases) + &self.describe_wait_results()).replace(char::is_control, " ")
     }
 
     /// Returns the value with only the first of its counts, so that several columns fit on a screen.

@@ -9,7 +9,7 @@ use crate::experiment::{
     StepRole, Unexpected,
 };
 use crate::measure::Metric;
-use crate::measure::metrics::tests::record;
+use crate::measure::metrics::tests::run_with;
 use crate::scenario::{ExecutionMode, Scenario};
 use crate::script::step::LineResult;
 use crate::state_checks::Finding;
@@ -247,7 +247,7 @@ fn an_outage_names_the_client_that_waited_longer() {
     let served = String::from_iter((2..50).map(|tenth| format!(", {tenth}00 {tenth}10 TagResource @1")));
     let metrics = [Metric::named("write_outage_max_ms").unwrap()];
     for (end_ms, answer) in [(4100, "0 ms (1 client waited up to 4.0 s)"), (110, "0 ms")] {
-        let run = record(&format!("100 {end_ms} TagResource @2{served}"));
+        let run = run_with(&format!("100 {end_ms} TagResource @2{served}"));
         let summary = Summary::of(&run, 1, None, &metrics, false);
         assert_eq!(summary.table_entry(&Source::Metric(metrics[0].name.to_owned())), answer);
     }
@@ -272,7 +272,7 @@ fn an_outage_says_if_the_leader_kept_its_quorum() {
         (links_to(&[2, 3]), false),
         (None, false),
     ] {
-        let mut run = record("20 4000 fault isolate, 30 3000 EnableKey fails");
+        let mut run = run_with("20 4000 fault isolate, 30 3000 EnableKey fails");
         run.leaders.extend([2, 3].map(|node| LeaderObservation { node, ..run.leaders[0].clone() }));
         run.faults[0].impaired = impaired;
         let answer = Summary::of(&run, 1, None, &metrics, false).to_string();
@@ -289,7 +289,7 @@ fn a_figure_names_the_few_calls_behind_it() {
         ("write_outage_max_ms", "10 20 EnableKey, 20 2020 fault blackout, 30 2020 EnableKey", "(only one call tried"),
         ("stale_reads_percent", stale, "(1 of 3; 2 were local or eventual; in faults 1 of 1)"),
     ] {
-        let answer = Summary::of(&record(events), 1, None, &[Metric::named(metric).unwrap()], false).to_string();
+        let answer = Summary::of(&run_with(events), 1, None, &[Metric::named(metric).unwrap()], false).to_string();
         assert!(answer.contains(evidence), "{answer}");
     }
 }
@@ -302,7 +302,7 @@ fn an_availability_follows_the_rejections_of_a_key_store() {
         ("store-slow", "rejected in key store faults  50 % (1 of 2 calls; otherwise 0 of 1;"),
         ("slow", "sub-second availability  100 %"),
     ] {
-        let run = record(&format!("20 900 fault {kind}, 30 280 Encrypt rejected, 300 310 DescribeKey"));
+        let run = run_with(&format!("20 900 fault {kind}, 30 280 Encrypt rejected, 300 310 DescribeKey"));
         let answer = Summary::of(&run, 1, None, &metrics, false).to_string();
         assert!(answer.starts_with(start), "{answer}");
     }
@@ -316,7 +316,7 @@ fn a_slowdown_that_fails_attempts_is_an_outage() {
         ("100 4000 EnableKey @1 fails, 4000 4600 EnableKey @1 again", "4.5 s"),
         ("100 4600 EnableKey @1, 100 4500 EnableKey @2", "0 ms (2 clients waited up to 4.5 s)"),
     ] {
-        let run = record(&format!("20 9000 fault slow @1, {calls}, 4610 8990 EnableKey @1"));
+        let run = run_with(&format!("20 9000 fault slow @1, {calls}, 4610 8990 EnableKey @1"));
         let answer =
             Summary::of(&run, 1, None, &metrics, false).table_entry(&Source::Metric(metrics[0].name.to_owned()));
         assert!(answer.starts_with(start), "{answer}");
@@ -328,7 +328,7 @@ fn a_slowdown_that_fails_attempts_is_an_outage() {
 fn a_damaged_node_is_named_beside_other_faults() {
     let scenario = scenario(LABELED, "[question]\ntext = 'Q?'");
     for (kind, answer) in [("lost-disk", "was not replaced"), ("slow-disk", "-")] {
-        let mut run = record(&format!("20 30 fault {kind} @2, 40 50 fault crash @1"));
+        let mut run = run_with(&format!("20 30 fault {kind} @2, 40 50 fault crash @1"));
         run.regions = serde_json::from_str(r#"[{"name": "us-east-1", "nodes": [1, 2, 3]}]"#).unwrap();
         assert_eq!(Summary::of(&run, 1, Some(&scenario), &[], false).table_entry(&Source::DamagedNode), answer);
     }
@@ -344,7 +344,7 @@ fn a_median_names_a_much_slower_fault() {
         (" fails", "us-east-1", "10 ms (failed during the crash)"),
         ("", "eu-west-1", "10 ms"),
     ] {
-        let mut run = record(&format!("{calls}{outcome}, 100 900 fault crash @3"));
+        let mut run = run_with(&format!("{calls}{outcome}, 100 900 fault crash @3"));
         run.faults[1].description = "the crash".to_owned();
         run.faults[1].region = Some(crashed_region.to_owned());
 
@@ -356,7 +356,7 @@ fn a_median_names_a_much_slower_fault() {
 /// Catches reads that seem less available than writes, only because the clients' writes were blocked for longer.
 #[test]
 fn the_kind_that_is_blocked_for_longer_is_less_available() {
-    let run = record(
+    let run = run_with(
         "10 9000 fault slow @3, 20 30 EnableKey @1, 20 30 DescribeKey @2, 30 1630 DescribeKey @1, 30 2080 EnableKey @2, \
          1630 1640 EnableKey @1, 1640 2080 DescribeKey @1, 2080 2090 EnableKey @1, 2080 2090 DescribeKey @2",
     );
@@ -371,7 +371,7 @@ fn an_availability_names_an_unaffected_region() {
     for (other_call, is_named) in
         [("30 40 EnableKey @2", true), ("30 40 EnableKey @2 fails", false), ("2100 2110 EnableKey @2", false)]
     {
-        let mut run = record(&format!("20 2000 EnableKey fails, {other_call}"));
+        let mut run = run_with(&format!("20 2000 EnableKey fails, {other_call}"));
         run.calls[2].region = "eu-west-1".to_owned();
         let answer = Summary::of(&run, 1, None, &metrics, false).to_string();
         assert_eq!(answer.contains("unaffected: eu-west-1"), is_named, "{answer}");

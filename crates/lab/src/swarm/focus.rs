@@ -68,7 +68,7 @@ pub(super) enum Slowness {
 }
 
 /// These take turns.
-const SLOW_PARTS: [Slowness; 3] = [Slowness::Leader, Slowness::Follower, Slowness::Commits];
+const SLOWNESS_KINDS: [Slowness; 3] = [Slowness::Leader, Slowness::Follower, Slowness::Commits];
 
 /// What the patterns of faults reach too rarely by chance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -164,7 +164,7 @@ impl Focus {
         }
         match seed % PERIOD {
             20 => Self::Situation(Situation::Deployments),
-            24 => Self::Slowness(SLOW_PARTS[(seed / PERIOD % 3) as usize]),
+            24 => Self::Slowness(SLOWNESS_KINDS[(seed / PERIOD % 3) as usize]),
             2 | 11 => Self::Contention,
             // Every ninth seed, so that the quotient counts them.
             8 | 17 | 26 => Self::Procedure(PROCEDURES[(seed / 9 % 6) as usize]),

@@ -2,7 +2,7 @@
 //!
 //! A workload reads back only a sample of its own objects, from nodes that still have everything in memory. The audit
 //! runs after the simulator has cut the power of every node, and asks about everything. It uses only the KMS API, and
-//! learns what must exist from the recorded calls, so it covers any workload or script. It has two parts:
+//! learns what must exist from the recorded calls, so it covers any workload or script. It has two phases:
 //!
 //! 1. [`Auditor::read_back`] reads every key, alias, grant and role, and has every ciphertext decrypted. Its calls are
 //!    recorded, so the checkers compare the responses with the run's writes.

@@ -28,7 +28,7 @@ const CALLS_PER_CLIENT: u64 = 180;
 /// How many calls may fail after the faults, while the client finds out that its connection is dead.
 const RECOVERY_CALLS_MAX: u64 = 8;
 
-/// The capacity of a connection in each direction. Large frames do not fit, and so arrive in parts.
+/// The capacity of a connection in each direction. Large frames do not fit, and so arrive in pieces.
 const BUFFER_BYTES: usize = 4_096;
 
 const CLIENT_NODE: NodeId = 1;

@@ -292,8 +292,8 @@ mod tests {
 
         // Without faults, frames that arrive in pieces are delivered unchanged.
         let calls: Vec<u8> = (1..=40).flat_map(|number| frame(number, ordinary_kind)).collect();
-        for part in calls.chunks(7) {
-            inbound.receive(part, InboundFaults::default(), now, &mut rng);
+        for chunk in calls.chunks(7) {
+            inbound.receive(chunk, InboundFaults::default(), now, &mut rng);
         }
         assert_eq!(inbound.read_due(usize::MAX, now), Due::Now(calls.clone()));
 

@@ -500,7 +500,7 @@ mod tests {
         let tcp = Tcp::new(1, SimTime::default());
         let (mut client, mut server) = connect(&tcp, &mut tcp.listen("b", 1).unwrap());
         let bytes = Vec::from_iter(0..90);
-        let mut send = |part: &[u8]| part.chunks(3).for_each(|chunk| client.send(chunk).unwrap());
+        let mut send = |bytes: &[u8]| bytes.chunks(3).for_each(|chunk| client.send(chunk).unwrap());
 
         // A hold stops all 30 segments: those in flight, and those sent later.
         send(&bytes[..45]);

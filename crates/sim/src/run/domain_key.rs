@@ -85,11 +85,11 @@ impl Run {
         }
 
         let state = group.state();
-        let needed = state.domain_key_versions().filter(|(_, record)| record.stage != DomainKeyStage::Destroyed);
-        for (version, record) in needed {
+        let needed = state.domain_key_versions().filter(|(_, row)| row.stage != DomainKeyStage::Destroyed);
+        for (version, row) in needed {
             // A rejected rotation can leave another secret with the same number in a key file.
             let secret_in = |file: &MemoryDomainKeyStore| {
-                file.get(version).ok().flatten().filter(|secret| secret.fingerprint() == record.fingerprint)
+                file.get(version).ok().flatten().filter(|secret| secret.fingerprint() == row.fingerprint)
             };
             let mut remaining = self.machines.iter().filter(|machine| machine.location.region == region);
             if remaining.all(|machine| secret_in(&machine.domain_keys).is_none())
@@ -119,8 +119,8 @@ impl Run {
     /// Adds a Region's retired and destroyed domain key versions to the metrics. Each rotation *retires* one version,
     /// so a destroyed version counts as a rotation too. Call this after healing, when no version is `Withdrawn`.
     pub(crate) fn count_domain_keys(&mut self, state: &State) {
-        for (_, record) in state.domain_key_versions() {
-            match record.stage {
+        for (_, row) in state.domain_key_versions() {
+            match row.stage {
                 DomainKeyStage::Retired { .. } => self.metrics.domain_keys_rotated += 1,
                 DomainKeyStage::Destroyed => {
                     self.metrics.domain_keys_rotated += 1;
@@ -135,24 +135,22 @@ impl Run {
 /// Compares one node's domain key file with the versions in its state, and checks that only the active one is in use.
 fn check_node(machine: &Machine, state: &State) -> Result<(), String> {
     let node = machine.location.node;
-    for (version, record) in state.domain_key_versions() {
+    for (version, row) in state.domain_key_versions() {
         let secret = machine.domain_keys.get(version).map_err(|error| error.to_string())?;
         let stored_fingerprint = secret.map(|secret| secret.fingerprint());
-        match record.stage {
+        match row.stage {
             DomainKeyStage::Announced | DomainKeyStage::Withdrawn => {
-                let stage = record.stage.name();
-                let confirmed = list(&record.confirmed);
+                let stage = row.stage.name();
+                let confirmed = list(&row.confirmed);
                 return Err(format!(
                     "domain key version {version} is still {stage}; nodes that have confirmed it: \
                      {confirmed}"
                 ));
             }
-            DomainKeyStage::Destroyed if stored_fingerprint == Some(record.fingerprint) => {
+            DomainKeyStage::Destroyed if stored_fingerprint == Some(row.fingerprint) => {
                 return Err(format!("node {node} still has the destroyed domain key version {version}"));
             }
-            DomainKeyStage::Active | DomainKeyStage::Retired { .. }
-                if stored_fingerprint != Some(record.fingerprint) =>
-            {
+            DomainKeyStage::Active | DomainKeyStage::Retired { .. } if stored_fingerprint != Some(row.fingerprint) => {
                 return Err(format!("node {node} does not have domain key version {version}"));
             }
             DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {}

@@ -3,9 +3,9 @@
 //! [`run`] and [`record`] take these steps:
 //!
 //! 1. Complete the options from their scenario.
-//! 2. Create a `Run`, and take it through its phases. This produces an `Experiment`, the record of all requests and
+//! 2. Create a `Run`, and take it through its phases. This produces an `Experiment`, which has all requests and
 //!    faults, which the HTML report shows.
-//! 3. Run the *checkers*, which look for inconsistent responses in that record.
+//! 3. Run the *checkers*, which look for inconsistent responses in the experiment.
 //! 4. Collect the findings in the `Verdict`.
 
 use std::any::Any;
@@ -231,7 +231,7 @@ fn simulate(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
 }
 
 /// Adds the findings of the simulation to the experiment, and runs the checkers on its history. Here, unlike in the
-/// glossary, that is the record of the clients' requests.
+/// glossary, that is the list of the clients' requests.
 fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: &Scenario) {
     experiment.check_results.push(CheckResult::from_findings(INVARIANTS, findings));
 

@@ -172,8 +172,8 @@ impl Run {
     /// no client has called as.
     fn check_identities(&self, region: usize) -> Result<(), Finding> {
         let revisions = |region: usize| -> BTreeMap<IdentityName, u64> {
-            let records = self.monitors[region].state().into_iter().flat_map(State::identities);
-            records.map(|record| (record.identity.name(), record.revision)).collect()
+            let rows = self.monitors[region].state().into_iter().flat_map(State::identities);
+            rows.map(|row| (row.identity.name(), row.revision)).collect()
         };
         let home = revisions(0);
         let own = revisions(region);
@@ -247,12 +247,12 @@ impl Run {
         Ok(())
     }
 
-    /// Runs a part of the audit on the operator's machine. Each of its requests has a time limit.
+    /// Runs a phase of the audit on the operator's machine. Each of its requests has a time limit.
     pub(super) fn complete<T: 'static>(
         &mut self,
-        part: impl Future<Output = Result<T, Finding>> + 'static,
+        phase: impl Future<Output = Result<T, Finding>> + 'static,
     ) -> Result<T, Finding> {
-        let mut result = self.operator.start(&mut self.hosts, part);
+        let mut result = self.operator.start(&mut self.hosts, phase);
         loop {
             self.step()?;
             if let Ok(result) = result.try_recv() {

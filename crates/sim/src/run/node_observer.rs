@@ -117,7 +117,7 @@ impl NodeObserver {
     }
 
     /// Records a node's Raft state, if it has changed, and forgets the facts of a node that is down. `last_log`, the
-    /// index at which its log ends, is only attached to the record: a longer log alone is not a change.
+    /// index at which its log ends, is only attached to the change: a longer log alone is not a change.
     fn observe_raft(&mut self, at_ms: u64, node: NodeLocation, raft: RaftState, last_log: LogIndex) {
         let observed = self.nodes.entry(node).or_default();
         if raft.role == Role::Down {

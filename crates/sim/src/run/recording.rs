@@ -1,6 +1,6 @@
 //! Records the requests, faults, leaders and multi-Region key states of a run, and turns them into an [`Experiment`].
 //!
-//! A fault's *window* is the record of when it began and ended.
+//! A fault's *window* says when it began and ended.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

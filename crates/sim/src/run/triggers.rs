@@ -139,7 +139,7 @@ impl Run {
                 *self.metrics.triggers_fired.entry(cause.event.name().into()).or_default() += 1;
             }
             if fault.when_after.is_zero() {
-                // Ignore the error, because the fault's record has the reason for skipping it.
+                // Ignore the error, because the fault's window has the reason for skipping it.
                 drop(self.inject_fault(number, &fault));
             } else {
                 self.plan[number] = fault;
@@ -148,7 +148,7 @@ impl Run {
         }
     }
 
-    /// Returns whether a fault has a trigger that has not fired. Firing leaves a record of the fault, even if the fault
+    /// Returns whether a fault has a trigger that has not fired. Firing gives the fault a window, even if the fault
     /// then has to be skipped.
     pub(crate) fn is_unfired(&self, number: usize) -> bool {
         self.plan[number].when.is_some() && !self.recording.has_fault(number)

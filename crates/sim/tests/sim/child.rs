@@ -171,11 +171,11 @@ impl Running {
 }
 
 impl Trace {
-    /// Returns the lines that contain `part`: each line's time in seconds, and the text after `part`.
-    pub(crate) fn find(&self, part: &str) -> Vec<(f64, &str)> {
+    /// Returns the lines that contain `needle`: each line's time in seconds, and the text after `needle`.
+    pub(crate) fn find(&self, needle: &str) -> Vec<(f64, &str)> {
         let lines = self.0.lines().filter_map(|line| {
             let time: f64 = line.split_whitespace().next()?.parse().ok()?;
-            Some((time, line.split_once(part)?.1))
+            Some((time, line.split_once(needle)?.1))
         });
         lines.collect()
     }

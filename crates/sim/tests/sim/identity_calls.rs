@@ -25,7 +25,7 @@ fn pass(script: &str) -> Experiment {
 }
 
 /// Catches a parameter, a list or a caller that has no effect, credentials that a later line keeps, and a secret in the
-/// record of the run.
+/// experiment.
 #[test]
 fn calls_act_as_their_callers() {
     let allow = policy("Allow");

@@ -262,8 +262,8 @@ fn a_fault_without_effect_makes_its_run_inconclusive() {
     let verdict = Run::from_scenario(1, &file).start(WITHOUT_TRACE).wait().verdict;
     let report = unwrapped(&verdict);
     assert_eq!(verdict.exit_code(), 3, "{report}");
-    let part = "not-exercised: this fault never took effect: member-removed us-east-1/1, at 2.0 s: the membership change did not complete";
-    assert!(report.contains(part), "{report}");
+    let fragment = "not-exercised: this fault never took effect: member-removed us-east-1/1, at 2.0 s: the membership change did not complete";
+    assert!(report.contains(fragment), "{report}");
 }
 
 /// Catches faults that begin later than their `at`, a recovery time that counts from the end of the run, and clients

@@ -73,7 +73,7 @@ fn the_result_lists_what_was_lost() {
     assert_eq!(changes(&experiment, false), lost);
     let recovered = ["a material version of key $old", "key $multi", "the deletion of user ada"];
     assert_eq!(changes(&experiment, true), recovered);
-    assert!(experiment.unchecked["Decrypt"].parts.contains("after a restore"), "{:?}", experiment.unchecked);
+    assert!(experiment.unchecked["Decrypt"].aspects.contains("after a restore"), "{:?}", experiment.unchecked);
 }
 
 /// Catches a cluster that cannot heal because its script omits `reconcile`, and a restore of all Regions that recovers

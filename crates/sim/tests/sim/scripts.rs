@@ -70,7 +70,7 @@ fn a_wait_shows_its_earlier_results() {
 fn a_wrong_expectation_fails_with_its_line() {
     let start = "key = us-east-1 CreateKey\nblob = us-east-1 Encrypt KeyId=$key Plaintext=hello";
     // Each row is a script line that must fail, and a part of its error message.
-    for (line, part) in [
+    for (line, fragment) in [
         ("us-east-1 Decrypt CiphertextBlob=$blob => Plaintext=bye", "expected Plaintext=bye, but got Plaintext=hello"),
         ("eu-west-1 DescribeKey KeyId=$key", "expected ok, but got NotFoundException: Key"),
         (
@@ -89,10 +89,13 @@ fn a_wrong_expectation_fails_with_its_line() {
         let verdict = record(options.inspect("nodes", |nodes| panic!("{} nodes run", nodes.0.len()))).0;
         let printed = verdict.to_string();
         assert_eq!(verdict.status, Status::Failed, "{printed}");
-        for part in
-            [part, "script: line 5: ", "line 3   key = us-east-1 CreateKey  => ok", "replay: keyrum lab sim --seed 1"]
-        {
-            assert!(printed.contains(part), "{part:?} is not in {printed}");
+        for fragment in [
+            fragment,
+            "script: line 5: ",
+            "line 3   key = us-east-1 CreateKey  => ok",
+            "replay: keyrum lab sim --seed 1",
+        ] {
+            assert!(printed.contains(fragment), "{fragment:?} is not in {printed}");
         }
         assert!(!printed.contains("ListKeys"), "{printed}");
     }
@@ -381,12 +384,12 @@ fn a_line_shows_what_its_call_returned() {
         expect $use.message ~ pending";
     let (verdict, experiment) = record(with_script(script));
     assert!(verdict.passed(), "{verdict}");
-    for part in [
+    for fragment in [
         "=> ok KeyState=PendingDeletion",
         "=> KMSInvalidStateException: arn:",
         "=> PendingDeletion null KMSInvalidStateException KMSInvalidStateException",
     ] {
-        assert!(crate::unwrapped(&verdict).contains(part), "{part:?} is not in {verdict}");
+        assert!(crate::unwrapped(&verdict).contains(fragment), "{fragment:?} is not in {verdict}");
     }
     assert_eq!(results(&experiment, "DescribeKey"), [("ok".to_owned(), 1)]);
 }

@@ -91,10 +91,10 @@ fn a_trigger_that_never_fires_is_reported() {
                     [random]\nkinds = ['slow-disk']\nper_minute = 20\nevents = ['primary-moves']";
     let file = scenario("unfired", topology, MINUTES, &["1s: kill event-node --for 1s --when learner-added"]);
     let printed = Run::from_scenario(SEED, &file).observe(None).0.to_string();
-    for part in
+    for fragment in
         ["not-exercised: this trigger never fired", "not-exercised: no random trigger fired", "0 of 1 learner-added"]
     {
-        assert!(printed.contains(part), "{printed}");
+        assert!(printed.contains(fragment), "{printed}");
     }
 }
 

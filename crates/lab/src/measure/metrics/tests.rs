@@ -1,4 +1,4 @@
-//! Gives each metric of a built-in answer a small record in which it moves, and a similar one in which it must not.
+//! Gives each metric of a built-in answer a small run in which it moves, and a similar one in which it must not.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ const REGION: &str = "us-east-1";
 
 /// Returns a run in which node 1 leads and has created a key. Each further event, between commas, has its start and its
 /// end in milliseconds, and then its words.
-pub(crate) fn record(events: &str) -> Experiment {
+pub(crate) fn run_with(events: &str) -> Experiment {
     let mut run = Experiment::default();
     for event in ["0 0 elected @1", "0 10 CreateKey"].into_iter().chain(events.split(", ")) {
         let words = Vec::from_iter(event.split(' '));
@@ -83,7 +83,7 @@ pub(crate) fn call(start_us: u64, end_us: u64, node: Option<u64>, words: &[&str]
 }
 
 fn measure(metric: &str, events: &str) -> Option<f64> {
-    Measurements::of(&record(events)).values.get(metric).map(|value| value.round())
+    Measurements::of(&run_with(events)).values.get(metric).map(|value| value.round())
 }
 
 const READ_MODES: [&str; 4] = ["linearizable", "lease", "local", "eventual"];
@@ -100,7 +100,7 @@ const RETRY: &str = "20 30 EnableKey fails, 40 50 EnableKey again";
 const STALE: &str = "20 30 DisableKey, 130 140 DescribeKey local, 150 160 DescribeKey local Disabled";
 const CONCURRENT: &str = "20 135 DisableKey, 130 140 DescribeKey @2 local";
 
-/// A metric, a record with the value to which it moves, and a record with the value at which it stays.
+/// A metric, a run with the value to which it moves, and a run with the value at which it stays.
 type Control = (&'static str, &'static str, f64, &'static str, Option<f64>);
 
 const CONTROLS: &[Control] = &[
@@ -138,8 +138,8 @@ fn each_metric_of_an_answer_moves_only_for_its_cause() {
     let tested = BTreeSet::from_iter(CONTROLS.iter().map(|(metric, ..)| *metric));
     for entry in catalog::entries() {
         let scenario: Value = toml::from_str(entry.text).unwrap();
-        let parts = scenario["question"]["answer"].as_array().into_iter().flatten();
-        for metric in parts.filter_map(|part| part["metric"].as_str()) {
+        let items = scenario["question"]["answer"].as_array().into_iter().flatten();
+        for metric in items.filter_map(|item| item["metric"].as_str()) {
             assert!(tested.contains(metric), "{} shows {metric}; add it to CONTROLS", entry.name);
         }
     }
@@ -200,7 +200,7 @@ fn sparse_calls_show_only_what_they_saw() {
 /// Catches an outage that hides that it only lasted as long as its fault, and a recovery that is credited to a fault's end.
 #[test]
 fn a_duration_knows_the_fault_that_it_repeats() {
-    let fault_ms = |events| Measurements::of(&record(events)).fault_lengths_ms.get("write_outage_max_ms").copied();
+    let fault_ms = |events| Measurements::of(&run_with(events)).fault_lengths_ms.get("write_outage_max_ms").copied();
     assert_eq!(fault_ms("20 4020 fault blackout, 30 4700 EnableKey"), Some(4_000.0));
     assert_eq!(fault_ms("20 4020 fault crash @1, 30 750 EnableKey, 740 740 elected @2"), None);
     assert_eq!(fault_ms("20 780 fault crash @1, 30 750 EnableKey, 740 740 elected @2"), None);

@@ -3,13 +3,13 @@
 use serde_json::json;
 
 use crate::experiment::{Call, Experiment};
-use crate::measure::metrics::tests::{call, record};
+use crate::measure::metrics::tests::{call, run_with};
 use crate::measure::{Measurements, impacts};
 
 /// Returns a run of an application under a fault of us-east-1. Each attempt, between commas, has its start and end in
 /// milliseconds, its Region's first letter, its invocation ID, its operation, its data or key, and its result.
 fn application(attempts: &str) -> Experiment {
-    let mut run = record("100 9000 fault answer");
+    let mut run = run_with("100 9000 fault answer");
     run.clients = vec!["script/main".to_owned(), "program-1".to_owned()];
     run.unmeasured = [0].into();
     for attempt in attempts.split(", ") {

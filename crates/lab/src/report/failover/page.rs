@@ -25,7 +25,7 @@ pub fn html(report: &Report) -> String {
     let unreachable = report.unreachable.iter().map(|down| format!("{} is unreachable: {}", down.region, down.error));
     let summaries = unreachable.chain(report.outages.iter().map(|outage| outage.summary.clone()));
 
-    let parts = [
+    let fragments = [
         ("version", Html(&provenance.version).to_string()),
         ("time", Html(&provenance.time.replace('T', " ").replace('Z', " UTC")).to_string()),
         ("limits", Provenance::LIMITS.to_owned()),
@@ -40,7 +40,7 @@ pub fn html(report: &Report) -> String {
         ("settings", table(&["Setting", "Value"], setting_rows(&provenance), "All settings have their defaults.")),
         ("inputs", inputs(&provenance)),
     ];
-    fill_template(include_str!("page.html"), &parts)
+    fill_template(include_str!("page.html"), &fragments)
 }
 
 fn headline(result: Status) -> String {

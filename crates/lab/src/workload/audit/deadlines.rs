@@ -1,4 +1,4 @@
-//! The second part of the audit, which checks that every deletion, expiry and rotation happens, and none early.
+//! The second phase of the audit, which checks that every deletion, expiry and rotation happens, and none early.
 //!
 //! The audit first writes through every node, and gives some keys deadlines of its own. It then works in rounds: it
 //! notes the dates that the API reports, the simulator advances all clocks, and it compares. The first round stops just

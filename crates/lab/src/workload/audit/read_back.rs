@@ -1,4 +1,4 @@
-//! The first part of the audit, which reads everything back from the restarted nodes.
+//! The first phase of the audit, which reads everything back from the restarted nodes.
 //!
 //! The checkers judge each recorded response. This module adds what they leave open: nodes, pages and Regions must
 //! agree with each other, and an enabled key must succeed.

@@ -148,8 +148,7 @@ impl Family {
         KeyRequest { region, operation, input }
     }
 
-    /// Returns a random Region that satisfies a condition. Returns any Region if none does, and in 5% of the other
-    /// cases.
+    /// Returns a random Region that satisfies a condition. Returns any Region if none does, and sometimes otherwise.
     fn pick_region(&self, client: &mut WorkloadClient, condition: impl Fn(usize, KnownState) -> bool) -> usize {
         const ANY_REGION_PERCENT: u64 = 5;
 

@@ -1,4 +1,4 @@
-//! Reads the rows of a summary from the record of one run.
+//! Reads the rows of a summary from the experiment of one run.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ use crate::script::streaks;
 /// The maximum number of characters of an unlabeled line's name.
 const NAME_CHARS_MAX: usize = 36;
 
-/// A checked experiment, and the seed that repeats it.
-pub(super) struct Record<'e> {
+/// Reads rows from a checked experiment, and marks them with the seed that repeats it.
+pub(super) struct RunReader<'e> {
     experiment: &'e Experiment,
     seed: u64,
     /// The generated IDs that the script received, each with a name such as `$key` or `material#2`. Every seed has
@@ -28,7 +28,7 @@ pub(super) struct Record<'e> {
     id_names: Vec<(&'e str, String)>,
 }
 
-impl<'e> Record<'e> {
+impl<'e> RunReader<'e> {
     pub(super) fn new(experiment: &'e Experiment, seed: u64) -> Self {
         let mut id_names = Vec::new();
         for (name, ids) in &experiment.script_keys {
