@@ -1,4 +1,4 @@
-//! Fuzzes the decoders of binary records: peer messages, log entries, snapshots, history rows and the recovery route.
+//! Fuzzes the decoders of binary data: peer messages, log entries, snapshots, history rows and the recovery route.
 //!
 //! A decoder may reject the input, but must not panic or exhaust memory.
 
@@ -10,7 +10,7 @@ use keyrum_state::codec::{self, StateDecoder, StateOutline};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
-    keyrum_consensus::decode_as_every_record(bytes);
+    keyrum_consensus::decode_as_every_type(bytes);
     let _ = keyrum_peers::codec::decode::<RecoveryRequest>(bytes);
     let _ = keyrum_peers::codec::decode::<PinnedState>(bytes);
     let _ = keyrum_peers::codec::decode::<Option<Chunk>>(bytes);

@@ -48,4 +48,4 @@ pub use recovery::data_loss::{clear_unreliable_marker, has_unreliable_marker, ma
 pub use recovery::quorum_loss::{StoredGroupInfo, force_single_member, read_group_info};
 pub use rewind::RewindPoint;
 pub use rpc::description::{describe_request, describe_response};
-pub use rpc::records::decode_as_every_record;
+pub use rpc::fuzzing::decode_as_every_type;

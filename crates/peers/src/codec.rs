@@ -1,6 +1,6 @@
 //! Encodes the records of the peer protocol and the Raft layer: one byte for the format version, followed by bincode.
 
-use keyrum_types::record;
+use keyrum_types::binary;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -48,7 +48,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// Encodes a value as a record, and returns it appended to `header`.
 pub fn encode_frame<T: Serialize>(mut header: Vec<u8>, value: &T) -> Vec<u8> {
     header.push(FORMAT);
-    record::append(&mut header, value);
+    binary::append(&mut header, value);
     header
 }
 
@@ -75,7 +75,7 @@ pub fn decode_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Result<T, Cod
     if found != format {
         return Err(CodecError::Format { found });
     }
-    let (value, rest) = record::decode_prefix(body).map_err(CodecError::Corrupt)?;
+    let (value, rest) = binary::decode_prefix(body).map_err(CodecError::Corrupt)?;
     if !rest.is_empty() {
         return Err(CodecError::Corrupt(format!("{} unexpected bytes at the end", rest.len())));
     }

@@ -25,7 +25,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_authz::canonical_json;
 use keyrum_state::{Feature, StackResource, State};
-use keyrum_types::record;
+use keyrum_types::binary;
 use twox_hash::XxHash3_128;
 
 use crate::ServiceError;
@@ -438,7 +438,7 @@ fn stored_form(digests: &Digests) -> String {
         stored.entry(sources.to_string()).or_default().insert(property.clone(), value.clone());
     }
     let mut bytes = Vec::new();
-    record::append(&mut bytes, &stored);
+    binary::append(&mut bytes, &stored);
     STANDARD.encode(bytes)
 }
 
@@ -451,7 +451,7 @@ fn entry_of(resource: &str, digests: &Digests) -> StackResource {
 fn parse_entry(entry: &StackResource) -> Option<(String, Digests)> {
     let resource = entry.arn.strip_prefix(ENTRY_PREFIX)?;
     let bytes = STANDARD.decode(entry.parts.first()?.as_bytes()).ok()?;
-    let (stored, _) = record::decode_prefix::<StoredDigests>(&bytes).ok()?;
+    let (stored, _) = binary::decode_prefix::<StoredDigests>(&bytes).ok()?;
 
     let mut digests = Digests::new();
     for (sources, values) in stored {

@@ -7,7 +7,7 @@
 pub(crate) mod encoding;
 mod snapshot;
 
-use keyrum_types::record;
+use keyrum_types::binary;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -83,7 +83,7 @@ fn strip_version(bytes: &[u8]) -> Result<&[u8], CodecError> {
 
 /// Decodes one value from the start of `bytes`, and returns it with the remaining bytes.
 fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), CodecError> {
-    record::decode_prefix(bytes).map_err(|reason| CodecError::Malformed { reason })
+    binary::decode_prefix(bytes).map_err(|reason| CodecError::Malformed { reason })
 }
 
 /// Decodes a record that [`encode`] produced.

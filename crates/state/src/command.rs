@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 use keyrum_types::{AccountId, NodeId, SealedMaterial, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::records::caller::Caller;
-use crate::records::catch_up::IdentityBacklog;
-use crate::records::domain_key::SecretBinding;
-use crate::records::key::KeyRef;
+use crate::data::caller::Caller;
+use crate::data::catch_up::IdentityBacklog;
+use crate::data::domain_key::SecretBinding;
+use crate::data::key::KeyRef;
 pub use payloads::*;
 
 /// Identifies one proposal permanently, so that the state machine can recognize a retry inside the cluster.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use keyrum_types::NodeId;
 
 use crate::codec;
-use crate::records::row::{DedupWindow, Row, RowName};
+use crate::data::row::{DedupWindow, Row, RowName};
 use crate::{Outcome, Refusal, RequestId, State};
 
 /// The maximum number of request outcomes that are kept for one node.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
 use crate::codec::encoding::with_encoded;
-use crate::records::row::Row;
+use crate::data::row::Row;
 
 /// The hash seed, which is `keyrum-1` in ASCII. It is part of the format, because another seed changes every digest.
 const SEED: u64 = 0x6b65_7972_756d_2d31;

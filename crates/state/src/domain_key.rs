@@ -29,8 +29,8 @@ use std::collections::BTreeSet;
 
 use keyrum_types::{CodeProbe, Fingerprint, NodeId, SealedMaterial, UnixMillis};
 
-use crate::records::domain_key::{DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets};
-use crate::records::row::{Row, RowName};
+use crate::data::domain_key::{DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets};
+use crate::data::row::{Row, RowName};
 use crate::{Command, Event, Feature, Outcome, Refusal, State};
 
 /// The active version in a Region that has never rotated its domain key.

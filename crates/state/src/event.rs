@@ -18,9 +18,9 @@ use keyrum_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::records::family::{AwaitedImport, Family, Message, Stamp};
-use crate::records::rotation::Rotation;
-use crate::records::stack::StackResource;
+use crate::data::family::{AwaitedImport, Family, Message, Stamp};
+use crate::data::rotation::Rotation;
+use crate::data::stack::StackResource;
 use crate::{
     BackingKeyLink, DomainKeyConfirmation, Grant, IdentityName, IdentityRow, IdentityUpdate, Imports, Key, KeyRef,
     KeyStore, KeyUse, MaterialVersion, ResealedSecrets,

@@ -6,7 +6,7 @@
 //! rejected an unknown level would diverge from a build that knows it. Instead, a node stops if its build does not
 //! support the state's level.
 
-use crate::records::row::Row;
+use crate::data::row::Row;
 use crate::{DELETED_IDENTITIES_MAX, Event, Feature, Outcome, Refusal, State, identity, legacy};
 
 /// The maximum number of keys in one `ResendKeys` command. Each key is resent as a record with all of its material.

@@ -23,6 +23,7 @@ mod authorization;
 mod clock;
 pub mod codec;
 pub mod command;
+mod data;
 mod dedup;
 mod digest;
 mod domain_key;
@@ -33,7 +34,6 @@ mod legacy;
 mod messaging;
 mod multi_region;
 mod operations;
-mod records;
 pub mod recovery;
 mod refusal;
 mod replay;
@@ -53,6 +53,38 @@ pub use authorization::resolved_caller::ResolvedCaller;
 pub use authorization::trace::{AuthorizationTrace, DeniedCheck};
 pub use clock::CLOCK_JUMP_MAX_MS;
 pub use command::{Command, DueRotation, Proposal, RequestId};
+pub use data::caller::{
+    AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_ACCOUNT, SOURCE_IDENTITY, TRANSITIVE_TAGS,
+    UNDECLARED_ROLE,
+};
+pub use data::catch_up::IdentityBacklog;
+pub use data::channel::Channel;
+pub use data::domain_key::{
+    DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets, SecretBinding, SecretLocation,
+};
+pub use data::family::{
+    AwaitedImport, Family, FamilyDefinition, Message, ReplicaSettings, RosterEntry, SharedImports, SharedRotation,
+    Stamp, Transition,
+};
+pub use data::feature_level::{FEATURE_LEVEL_SUPPORTED, Feature};
+pub use data::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
+pub use data::group::{Group, InstanceProfile};
+pub use data::identity::{
+    AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate, Role,
+    SessionKey, User, access_key_secret_name, session_key_secret_name,
+};
+pub use data::import::{ImportDetails, ImportTerms, Imports};
+pub use data::key::{Alias, Deletion, Key, KeyRef, MaterialVersion};
+pub use data::key_store::{
+    BackingKeyLink, CloudHsmBackend, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreConnection, KeyStoreRef,
+    VpcService, XksProxyBackend, key_store_secret_name,
+};
+pub use data::last_use::{KeyUse, LastUse};
+pub use data::managed_policy::{IamSettings, ManagedPolicy, PolicyArn, PolicyVersion};
+pub use data::organization::{ControlPolicy, ORGANIZATION_BYTES_MAX, Organization};
+pub use data::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
+pub use data::stack::{AmbiguousName, StackResource, Stacks};
+pub use data::stored_policy::{POLICY_NAME, StoredPolicy};
 pub use dedup::{NODES_MAX, OUTCOMES_PER_NODE_BYTES_MAX, REQUESTS_PER_NODE_MAX, WINDOWS_MAX};
 pub use digest::Digest;
 pub use domain_key::sealed_secrets::SealedSecrets;
@@ -72,38 +104,6 @@ pub use operations::last_use::KEY_USES_MAX;
 pub use operations::lifecycle::{KEYS_PER_ACCOUNT_MAX, TICK_ALIASES_MAX, TICK_GRANTS_MAX, TICK_KEYS_MAX};
 pub use operations::rotation::{ON_DEMAND_ROTATIONS_MAX, ROTATE_KEYS_MAX};
 pub use operations::tag::{TAGS_PER_KEY_MAX, is_reserved_tag};
-pub use records::caller::{
-    AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_ACCOUNT, SOURCE_IDENTITY, TRANSITIVE_TAGS,
-    UNDECLARED_ROLE,
-};
-pub use records::catch_up::IdentityBacklog;
-pub use records::channel::Channel;
-pub use records::domain_key::{
-    DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets, SecretBinding, SecretLocation,
-};
-pub use records::family::{
-    AwaitedImport, Family, FamilyDefinition, Message, ReplicaSettings, RosterEntry, SharedImports, SharedRotation,
-    Stamp, Transition,
-};
-pub use records::feature_level::{FEATURE_LEVEL_SUPPORTED, Feature};
-pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
-pub use records::group::{Group, InstanceProfile};
-pub use records::identity::{
-    AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate, Role,
-    SessionKey, User, access_key_secret_name, session_key_secret_name,
-};
-pub use records::import::{ImportDetails, ImportTerms, Imports};
-pub use records::key::{Alias, Deletion, Key, KeyRef, MaterialVersion};
-pub use records::key_store::{
-    BackingKeyLink, CloudHsmBackend, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreConnection, KeyStoreRef,
-    VpcService, XksProxyBackend, key_store_secret_name,
-};
-pub use records::last_use::{KeyUse, LastUse};
-pub use records::managed_policy::{IamSettings, ManagedPolicy, PolicyArn, PolicyVersion};
-pub use records::organization::{ControlPolicy, ORGANIZATION_BYTES_MAX, Organization};
-pub use records::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
-pub use records::stack::{AmbiguousName, StackResource, Stacks};
-pub use records::stored_policy::{POLICY_NAME, StoredPolicy};
 pub use refusal::Refusal;
 pub use replay::{Replay, ReplayDigests, ReplayError};
 pub use state::State;

@@ -29,11 +29,11 @@ use std::sync::Arc;
 use keyrum_types::{KeyState, MultiRegionRole, Region, UnixMillis};
 
 use crate::authorization::access::Permitted;
+use crate::data::family::{Family, Message, RosterEntry, Transition, held_material_ids, held_materials};
+use crate::data::rotation::Rotation;
 use crate::event::FamilyChange;
 use crate::operations::rotation_steps;
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{Family, Message, RosterEntry, Transition, held_material_ids, held_materials};
-use crate::records::rotation::Rotation;
 use crate::{Event, Feature, Key, KeyRef, Refusal, State, evolve};
 
 pub(crate) use effects::{cancel_replica_wait, evolve_family, remove_member};

@@ -16,13 +16,13 @@ use std::collections::BTreeSet;
 
 use keyrum_types::{Region, UnixMillis};
 
+use crate::data::identity::IdentityReplicationState;
+use crate::data::row::{Row, RowName};
 use crate::identity::catch_up;
-use crate::records::identity::IdentityReplicationState;
-use crate::records::row::{Row, RowName};
 use crate::{Event, Feature, Outcome, Refusal, State, identity, multi_region};
 
+pub use crate::data::recovery::{FAMILY_STEPS_MAX, FamilyStep, RecoveryStep};
 pub use crate::identity::revisions_checksum;
-pub use crate::records::recovery::{FAMILY_STEPS_MAX, FamilyStep, RecoveryStep};
 pub use log_loss::{REVISIONS_SKIPPED, log_loss_commands};
 pub use plan::{FamilyProblem, RepairPlan, RepairPlanner};
 pub use view::{

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
 use crate::codec::encoding::with_encoded;
+use crate::data::row::{Registers, Row};
 use crate::digest::RowHash;
-use crate::records::row::{Registers, Row};
 use crate::{Digest, Event, KeyRef, State, evolve};
 
 /// A state that is being rebuilt from events.

@@ -29,15 +29,15 @@ use self::identities::Identities;
 use self::key_stores::KeyStores;
 use self::map_types::{Hashed, KeysByDate, move_date};
 use self::staging::Staging;
+use crate::data::channel::Channel;
+use crate::data::domain_key::DomainKeyVersion;
+use crate::data::family::{AwaitedImport, Family, Message, Subject};
+use crate::data::recovery::LogLoss;
+use crate::data::rotation::Rotation;
+use crate::data::row::{DedupWindow, MemberTombstone, Registers, Row, RowName};
+use crate::data::stack::Stacks;
+use crate::data::{import, rotation};
 use crate::digest::RowHash;
-use crate::records::channel::Channel;
-use crate::records::domain_key::DomainKeyVersion;
-use crate::records::family::{AwaitedImport, Family, Message, Subject};
-use crate::records::recovery::LogLoss;
-use crate::records::rotation::Rotation;
-use crate::records::row::{DedupWindow, MemberTombstone, Registers, Row, RowName};
-use crate::records::stack::Stacks;
-use crate::records::{import, rotation};
 use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse};
 
 /// The replicated state of one Region: its keys, aliases, grants, identities, queued messages, clock and request

@@ -10,6 +10,7 @@ pub mod durability;
 #[macro_use]
 mod key;
 mod aws_managed;
+pub mod binary;
 mod clock_and_entropy;
 mod code_probe;
 pub mod error_text;
@@ -23,7 +24,6 @@ mod operation;
 pub mod pem;
 pub mod planted;
 mod principal_name;
-pub mod record;
 mod region;
 mod rpc_topic;
 mod sealed;

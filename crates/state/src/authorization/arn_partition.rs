@@ -6,8 +6,8 @@
 
 use keyrum_types::{AccountId, AliasName, Region, alias_arn, key_arn};
 
+use crate::data::key::KeyRef;
 use crate::legacy::partition;
-use crate::records::key::KeyRef;
 use crate::state::State;
 
 impl State {

@@ -15,8 +15,8 @@ use keyrum_types::{
     AccountId, ExpirationModel, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, RotationDays, UnixMillis,
 };
 
-use crate::records::caller::SOURCE_ACCOUNT;
-use crate::records::stored_policy::POLICY_NAME;
+use crate::data::caller::SOURCE_ACCOUNT;
+use crate::data::stored_policy::POLICY_NAME;
 use crate::{Caller, Command, Feature, Grant, GrantPrincipal, GrantTerms, ImportTerms, Key, State, command};
 
 /// The values of the condition keys that depend on a request's parameters. [`Command`] implements this trait for

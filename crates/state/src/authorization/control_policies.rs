@@ -21,10 +21,10 @@ use keyrum_authz::{AppliedControlPolicy, ControlKind, NamedPrincipal, PolicyKind
 use keyrum_types::{AccountId, resource_of};
 
 use crate::Feature;
-use crate::records::caller::{Caller, SEED_FILE};
-use crate::records::identity::Role;
-use crate::records::key::Key;
-use crate::records::organization::Organization;
+use crate::data::caller::{Caller, SEED_FILE};
+use crate::data::identity::Role;
+use crate::data::key::Key;
+use crate::data::organization::Organization;
 use crate::state::State;
 
 /// The start of the path of every service-linked role. AWS reserves it for them.

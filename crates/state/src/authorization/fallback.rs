@@ -14,8 +14,8 @@
 use keyrum_types::{AccountId, ArnParts};
 
 use crate::Feature;
-use crate::records::caller::{Caller, ENFORCE_IAM, SEED_FILE};
-use crate::records::identity::IdentityName;
+use crate::data::caller::{Caller, ENFORCE_IAM, SEED_FILE};
+use crate::data::identity::IdentityName;
 use crate::state::State;
 
 /// The prefixes of the access key IDs that AWS issues, and of those that LocalStack issues in their place.

@@ -12,9 +12,9 @@ use keyrum_types::{AccountId, GrantOperation, partition_of};
 
 use crate::Feature;
 use crate::authorization::condition_keys::RequestConditions;
-use crate::records::caller::Caller;
-use crate::records::grant::Grant;
-use crate::records::key::KeyRef;
+use crate::data::caller::Caller;
+use crate::data::grant::Grant;
+use crate::data::key::KeyRef;
 use crate::state::State;
 
 /// Returns the strongest of the key's grants that allow the caller to perform `action`. A grant is stronger if it names

@@ -10,8 +10,8 @@ use keyrum_authz::{AppliedControlPolicy, ControlKind, IdentitySide, Policy, Poli
 use keyrum_types::{AccountId, resource_of};
 
 use crate::authorization::fallback::ClaimedName;
-use crate::records::caller::Caller;
-use crate::records::stored_policy::StoredPolicy;
+use crate::data::caller::Caller;
+use crate::data::stored_policy::StoredPolicy;
 use crate::state::State;
 use crate::state::identities::AccessKeyOwner;
 use crate::{AppliedPolicy, Feature, Organization};

@@ -11,8 +11,8 @@
 //! A command carries the revisions in [`Caller::conditions`], so that older nodes can decode it. Each value is
 //! `REVISION:KIND:ACCOUNT:NAME`, such as `17:user:111122223333:ada`. A kind without an account or name leaves it empty.
 
-use crate::records::caller::Caller;
-use crate::records::identity::IdentityName;
+use crate::data::caller::Caller;
+use crate::data::identity::IdentityName;
 use crate::refusal::Refusal;
 use crate::state::State;
 

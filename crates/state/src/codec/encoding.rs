@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use keyrum_types::record;
+use keyrum_types::binary;
 use serde::Serialize;
 
 /// The format version of all records, except proposals that carry caller details.
@@ -29,5 +29,5 @@ pub(crate) fn with_encoded<T: Serialize, R>(record: &T, consume: impl FnOnce(&[u
 }
 
 pub(super) fn append<T: Serialize>(bytes: &mut Vec<u8>, record: &T) {
-    record::append(bytes, record);
+    binary::append(bytes, record);
 }

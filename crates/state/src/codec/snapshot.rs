@@ -11,8 +11,8 @@ use keyrum_types::planted::{self, Bug};
 use serde::{Deserialize, Serialize};
 
 use super::{CodecError, FORMAT_VERSION, append, decode, decode_prefix, strip_version};
+use crate::data::row::{Registers, Row};
 use crate::digest::RowHash;
-use crate::records::row::{Registers, Row};
 use crate::{Digest, Outcome, SecretBinding, State};
 
 /// A chunk ends once it has reached this size, in bytes. The largest row, a recorded request outcome, is well below 512

@@ -10,11 +10,11 @@ use keyrum_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::records::catch_up::IdentityBacklog;
-use crate::records::family::Message;
-use crate::records::key::{KeyRef, MaterialVersion};
-use crate::records::recovery::RecoveryStep;
-use crate::records::stack::StackResource;
+use crate::data::catch_up::IdentityBacklog;
+use crate::data::family::Message;
+use crate::data::key::{KeyRef, MaterialVersion};
+use crate::data::recovery::RecoveryStep;
+use crate::data::stack::StackResource;
 use crate::{
     AutomaticRotation, DomainKeyConfirmation, GrantTerms, Identity, IdentityName, ImportTerms, KeyStoreBackend,
     KeyStoreChanges, KeyStoreRef, KeyUse, ResealedSecrets,

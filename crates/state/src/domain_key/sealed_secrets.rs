@@ -12,9 +12,9 @@ use std::sync::Arc;
 use keyrum_types::{AccountId, KeyId, KeyStoreId, SealedMaterial};
 
 use crate::command::{self, WithSecrets};
-use crate::records::domain_key::{SecretBinding, SecretLocation};
-use crate::records::recovery::RecoveryStep;
-use crate::records::row::Row;
+use crate::data::domain_key::{SecretBinding, SecretLocation};
+use crate::data::recovery::RecoveryStep;
+use crate::data::row::Row;
 use crate::{
     Command, Identity, IdentityUpdate, KeyRef, KeyStoreRef, MaterialVersion, Message, State, key_store_secret_name,
 };

@@ -8,8 +8,8 @@
 use std::sync::LazyLock;
 
 use crate::Feature;
-use crate::records::managed_policy::PolicyArn;
-use crate::records::stored_policy::StoredPolicy;
+use crate::data::managed_policy::PolicyArn;
+use crate::data::stored_policy::StoredPolicy;
 
 /// An AWS managed policy whose document Keyrum has.
 pub struct AwsPolicy {

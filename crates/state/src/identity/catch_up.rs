@@ -24,9 +24,9 @@ use std::sync::Arc;
 use keyrum_types::{CodeProbe, Region};
 
 use super::replication::{accepts_from, apply_update, follow, is_known};
-use crate::records::catch_up::{CatchUp, IdentityBacklog};
-use crate::records::identity::IdentityUpdate;
-use crate::records::row::{Row, RowName};
+use crate::data::catch_up::{CatchUp, IdentityBacklog};
+use crate::data::identity::IdentityUpdate;
+use crate::data::row::{Row, RowName};
 use crate::{Event, Feature, Message, State};
 
 /// The end of a catch-up that waits for a full copy. No message has this number.

@@ -10,7 +10,7 @@ use keyrum_types::{Region, UnixMillis};
 
 use super::validation;
 use crate::command::IdentityChange;
-use crate::records::identity::{Account, Identity, IdentityName, IdentityRow, Role, SessionKey, User};
+use crate::data::identity::{Account, Identity, IdentityName, IdentityRow, Role, SessionKey, User};
 use crate::{Event, Feature, Group, IamSettings, InstanceProfile, ManagedPolicy, Outcome, Refusal, State};
 
 /// The maximum number of declared accounts. Each costs every Region one row and one message.

@@ -19,8 +19,8 @@ use keyrum_types::Region;
 use twox_hash::XxHash3_128;
 
 use super::catch_up;
+use crate::data::identity::IdentityUpdate;
 use crate::legacy::identity_merge;
-use crate::records::identity::IdentityUpdate;
 use crate::{Event, Feature, Outcome, Refusal, State};
 
 /// The `through` of an [`Event::IdentityMerged`] that adopts a version unchanged.

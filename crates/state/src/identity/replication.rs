@@ -22,11 +22,11 @@ use keyrum_types::Region;
 
 use super::changes::{DELETED_IDENTITIES_MAX, next_revision};
 use super::merge;
+use crate::data::group::Group;
+use crate::data::identity::{Identity, IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate, User};
+use crate::data::row::{Row, RowName};
 use crate::legacy::identity_merge;
 use crate::messaging::outbox::send;
-use crate::records::group::Group;
-use crate::records::identity::{Identity, IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate, User};
-use crate::records::row::{Row, RowName};
 use crate::{Event, Feature, Message, State};
 
 /// The message that requests the home Region to resend everything. No real change has revision 0, so a Region below

@@ -8,7 +8,7 @@ use keyrum_authz::{ControlKind, Policy, PolicyKind};
 use keyrum_types::AccountId;
 use keyrum_types::unicode::{self, Quoted};
 
-use crate::records::identity::{AccessKey, Account, Identity, Role, SessionKey, User};
+use crate::data::identity::{AccessKey, Account, Identity, Role, SessionKey, User};
 use crate::{Group, InstanceProfile, ManagedPolicy, Organization, Refusal, StoredPolicy};
 
 /// The maximum total length of the policies of a user or a role, in characters, not counting white space.

@@ -13,9 +13,9 @@ use keyrum_types::{Region, SealedMaterial};
 use twox_hash::XxHash3_128;
 
 use crate::codec::encoding::with_encoded;
+use crate::data::identity::{AccessKey, Identity, IdentityName, IdentityUpdate};
+use crate::data::recovery::{IdentityEdits, IdentityPart};
 use crate::identity::{ACCESS_KEYS_MAX, next_revision};
-use crate::records::identity::{AccessKey, Identity, IdentityName, IdentityUpdate};
-use crate::records::recovery::{IdentityEdits, IdentityPart};
 use crate::recovery::log_loss;
 use crate::recovery::log_loss::REVISIONS_SKIPPED;
 use crate::{Feature, Role, State, StoredPolicy, User};

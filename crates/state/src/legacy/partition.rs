@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use keyrum_types::Region;
 
-use crate::records::feature_level::Feature;
-use crate::records::grant::{Grant, GrantPrincipal};
-use crate::records::row::{Row, RowName};
-use crate::records::stored_policy::StoredPolicy;
+use crate::data::feature_level::Feature;
+use crate::data::grant::{Grant, GrantPrincipal};
+use crate::data::row::{Row, RowName};
+use crate::data::stored_policy::StoredPolicy;
 use crate::state::State;
 
 fn changes_partition(region: &Region) -> bool {

@@ -20,11 +20,11 @@ use keyrum_types::Region;
 use keyrum_types::{CodeProbe, Mechanism};
 
 use crate::command::Deliver;
+use crate::data::catch_up::IdentityBacklog;
+use crate::data::family::Message;
+use crate::data::row::{Row, RowName};
 use crate::identity::catch_up;
 use crate::messaging::outbox::put_channel;
-use crate::records::catch_up::IdentityBacklog;
-use crate::records::family::Message;
-use crate::records::row::{Row, RowName};
 use crate::recovery::log_loss;
 use crate::{Event, Feature, Outcome, Refusal, State, evolve, identity, multi_region};
 

@@ -2,10 +2,10 @@
 
 use keyrum_types::{CodeProbe, Region};
 
+use crate::data::channel::Channel;
+use crate::data::family::Message;
+use crate::data::row::{Row, RowName};
 use crate::multi_region::shared_imports::attach_imports;
-use crate::records::channel::Channel;
-use crate::records::family::Message;
-use crate::records::row::{Row, RowName};
 use crate::state::State;
 
 /// Queues a message for a Region, replacing a queued message on the same *subject*, which is the message's kind and the

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use keyrum_types::{MultiRegionRole, Region};
 
+use crate::data::family::{Family, Subject};
+use crate::data::rotation::Rotation;
+use crate::data::row::{Row, RowName};
 use crate::messaging::outbox::send;
-use crate::records::family::{Family, Subject};
-use crate::records::rotation::Rotation;
-use crate::records::row::{Row, RowName};
 use crate::{Event, KeyRef, State};
 
 /// Applies a family event to the state, and queues the messages that it carries.

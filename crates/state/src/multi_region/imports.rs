@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use keyrum_types::{Origin, Region};
 
 use super::{family_changed, has_replicas, primary_with_family, state_after};
+use crate::data::family::{AwaitedImport, Family, FamilyDefinition, Message, SharedImports, Stamp};
 use crate::event::FamilyChange;
 use crate::multi_region::shared_imports::{imports_of, shared_import_details};
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{AwaitedImport, Family, FamilyDefinition, Message, SharedImports, Stamp};
 use crate::{Event, ImportDetails, Imports, Key, KeyRef, MaterialVersion, Refusal, State};
 
 /// Returns the imported version that RotateKeyOnDemand makes current, or fails if any member lacks it. For a key with

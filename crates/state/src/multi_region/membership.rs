@@ -1,5 +1,5 @@
 //! Creates a family for a primary key, and the message that reports a member's deletion. Both depend on the Region's
-//! feature level, so they cannot be in `records`.
+//! feature level, so they cannot be in `data`.
 //!
 //! [`Family`](crate::Family) defines the terms for a multi-Region key.
 
@@ -10,9 +10,9 @@ use twox_hash::XxHash3_128;
 
 use crate::Feature;
 use crate::codec::encoding::with_encoded;
+use crate::data::family::{Family, Message, PRIMARY_NUMBER_BITS, RosterEntry, Stamp, Transition, held_material_ids};
+use crate::data::key::{Key, KeyRef};
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{Family, Message, PRIMARY_NUMBER_BITS, RosterEntry, Stamp, Transition, held_material_ids};
-use crate::records::key::{Key, KeyRef};
 use crate::state::State;
 
 impl Stamp {

@@ -21,14 +21,14 @@ use super::{
     Primary, confirm_own_material, family_changed, imports, primary_with_family, reconcile, resend, state_after,
 };
 use crate::authorization::condition_keys::NewPrimaryConditions;
+use crate::data::family::{
+    Family, FamilyDefinition, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
+};
+use crate::data::rotation::Rotation;
 use crate::event::FamilyChange;
 use crate::operations::key_state;
 use crate::operations::replica_key::require_enabled;
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{
-    Family, FamilyDefinition, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
-};
-use crate::records::rotation::Rotation;
 use crate::{Caller, Event, Feature, Key, KeyRef, MaterialVersion, Refusal, State, StoredPolicy, identity, permit_key};
 
 /// Returns the events that a message from another Region causes.

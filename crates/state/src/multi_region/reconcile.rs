@@ -15,14 +15,14 @@ use keyrum_types::{KeyState, Origin, Region, UnixMillis};
 
 use super::receive::{apply_record, create_member};
 use super::{Primary, family_changed, family_of, primary_with_family, state_after};
+use crate::data::family::{
+    Family, FamilyDefinition, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
+};
+use crate::data::recovery::FamilyStep;
+use crate::data::rotation::AutomaticRotation;
 use crate::event::FamilyChange;
 use crate::multi_region::shared_imports::shared_import_details;
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{
-    Family, FamilyDefinition, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
-};
-use crate::records::recovery::FamilyStep;
-use crate::records::rotation::AutomaticRotation;
 use crate::{Event, Key, KeyRef, MaterialVersion, State};
 
 /// Returns the events that one reconciliation step causes for a key. An outdated step causes none.

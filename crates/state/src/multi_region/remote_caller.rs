@@ -7,7 +7,7 @@ use keyrum_types::UnixMillis;
 
 use crate::Feature;
 use crate::authorization::revisions::REVISIONS;
-use crate::records::caller::{Caller, CallerDetails};
+use crate::data::caller::{Caller, CallerDetails};
 use crate::state::State;
 
 /// The condition keys whose value is the current time.

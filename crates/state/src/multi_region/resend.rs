@@ -8,10 +8,10 @@
 use keyrum_types::{MultiRegionRole, Region};
 
 use super::{confirm_own_material, family_changed, receive};
+use crate::data::family::{Family, Message, Transition, held_material_ids};
+use crate::data::rotation::Rotation;
 use crate::event::FamilyChange;
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{Family, Message, Transition, held_material_ids};
-use crate::records::rotation::Rotation;
 use crate::{Event, Key, KeyRef, Outcome, State};
 
 /// Decides `ResendKeys`: resends the record and all material of each of `keys` that has a member in the Region `to`.

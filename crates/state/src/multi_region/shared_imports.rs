@@ -9,9 +9,9 @@ use std::sync::{Arc, LazyLock};
 
 use keyrum_types::{MaterialId, Origin};
 
-use crate::records::family::{Message, SharedImports};
-use crate::records::import::{ImportDetails, Imports};
-use crate::records::key::KeyRef;
+use crate::data::family::{Message, SharedImports};
+use crate::data::import::{ImportDetails, Imports};
+use crate::data::key::KeyRef;
 use crate::state::State;
 
 static NO_IMPORTS: LazyLock<Arc<Imports>> = LazyLock::new(Arc::default);

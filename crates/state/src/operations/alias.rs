@@ -6,8 +6,8 @@
 use keyrum_types::{AccountId, AliasName, KeySpec};
 
 use crate::authorization::access::{Call, PermittedAlias};
+use crate::data::row::{Row, RowName};
 use crate::operations::key_state;
-use crate::records::row::{Row, RowName};
 use crate::{Alias, Event, Feature, Key, KeyRef, Outcome, Refusal, SEED_FILE, State};
 
 /// The maximum number of aliases of a key. Source: AWS KMS Developer Guide, "Resource quotas".

@@ -16,8 +16,8 @@ use keyrum_types::{GrantId, GrantOperation, KeySpec, KeyState, KeyUsage};
 use crate::authorization::access::{AccessCheck, Call, CallerIdentity, Permitted, cross_account_denial};
 use crate::authorization::condition_keys::{NoConditions, RetireGrantConditions};
 use crate::authorization::grant_lookup::matching_grants;
-use crate::records::grant::{Grant, GrantPrincipal, GrantTerms};
-use crate::records::row::{Row, RowName};
+use crate::data::grant::{Grant, GrantPrincipal, GrantTerms};
+use crate::data::row::{Row, RowName};
 use crate::{Event, Feature, Key, KeyRef, Outcome, Refusal, SEED_FILE, State, legacy};
 
 /// The maximum number of grants on a key. Source: AWS KMS Developer Guide, "Resource quotas".

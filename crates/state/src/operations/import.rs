@@ -27,10 +27,10 @@ use std::sync::Arc;
 use keyrum_types::{CodeProbe, ImportType, KeySpec, KeyState, MaterialId, MultiRegionRole, Origin, UnixMillis};
 
 use crate::authorization::access::Permitted;
+use crate::data::import::{ImportDetails, ImportTerms, Imports, expiries};
+use crate::data::row::{Row, RowName};
 use crate::operations::key_state::state_after_material_loss;
 use crate::operations::lifecycle::TICK_KEYS_MAX;
-use crate::records::import::{ImportDetails, ImportTerms, Imports, expiries};
-use crate::records::row::{Row, RowName};
 use crate::{Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, multi_region};
 
 /// The maximum time until imported material expires, in days.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use keyrum_types::{KeyState, MaterialId, Origin};
 
-use crate::records::import::Imports;
-use crate::records::key::{Key, MaterialVersion};
+use crate::data::import::Imports;
+use crate::data::key::{Key, MaterialVersion};
 use crate::refusal::Refusal;
 use crate::state::State;
 

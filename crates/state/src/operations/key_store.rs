@@ -32,12 +32,12 @@ use keyrum_types::{
 use crate::authorization::access::Call;
 use crate::command::UpdateVpcService;
 use crate::command::{CreateKey, CreateKeyInStore};
-use crate::operations::lifecycle;
-use crate::records::key_store::VpcService;
-use crate::records::key_store::{
+use crate::data::key_store::VpcService;
+use crate::data::key_store::{
     BackingKeyLink, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreConnection, KeyStoreRef, XksProxyBackend,
 };
-use crate::records::row::{Row, RowName};
+use crate::data::row::{Row, RowName};
+use crate::operations::lifecycle;
 use crate::{Event, Feature, Key, KeyRef, Outcome, Refusal, State};
 
 /// The maximum number of custom key stores of an account in a Region, counting both types and all states.

@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::records::last_use::{KeyUse, LastUse};
-use crate::records::row::Row;
+use crate::data::last_use::{KeyUse, LastUse};
+use crate::data::row::Row;
 use crate::{Event, Feature, Key, KeyRef, Outcome, State};
 
 /// The maximum number of uses that one `RecordKeyUses` command records. It bounds the size of the outcome.

@@ -17,8 +17,8 @@ use keyrum_types::{AliasName, CodeProbe, KeyState, MultiRegionRole, Origin, Unix
 use crate::authorization::access::{Call, KeyInRegion, Permitted};
 use crate::authorization::condition_keys::NewKey;
 use crate::command::CreateKey;
+use crate::data::row::{Row, RowName};
 use crate::operations::{grant, import, key_state, key_store, policy, tag};
-use crate::records::row::{Row, RowName};
 use crate::{
     Deletion, Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, StoredPolicy, multi_region,
 };

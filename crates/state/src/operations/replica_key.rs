@@ -8,11 +8,11 @@ use keyrum_types::{KeyState, MultiRegionRole, Region};
 use crate::authorization::access::{Call, KeyInRegion};
 use crate::authorization::condition_keys::{CreatedReplica, NewKey};
 use crate::command::ReplicateKey;
+use crate::data::family::{Family, Message, ReplicaSettings, RosterEntry, Transition};
 use crate::event::FamilyChange;
 use crate::multi_region::{family_changed, family_of, require_not_creating, require_not_moving};
 use crate::operations::policy;
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{Family, Message, ReplicaSettings, RosterEntry, Transition};
 use crate::{Feature, Key, KeyRef, Outcome, Refusal, legacy};
 
 pub(crate) fn require_enabled(key: &Key) -> Result<(), Refusal> {

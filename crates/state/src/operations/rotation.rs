@@ -21,10 +21,10 @@ use keyrum_types::{
 };
 
 use crate::authorization::access::Permitted;
+use crate::data::rotation::{NEVER, Rotation, due_date};
+use crate::data::row::{Row, RowName};
 use crate::operations::import;
 use crate::operations::rotation_steps::{completion_event, rotation_event, rotation_of, update_rotation};
-use crate::records::rotation::{NEVER, Rotation, due_date};
-use crate::records::row::{Row, RowName};
 use crate::{DueRotation, Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, multi_region};
 
 /// The maximum number of rotations that one `RotateKeys` command performs. It bounds the size of the outcome.
@@ -309,7 +309,7 @@ mod tests {
     use keyrum_types::{KeyId, KeyUsage, MultiRegionRole, SealedMaterial};
 
     use super::*;
-    use crate::records::rotation::{AutomaticRotation, PendingRotation};
+    use crate::data::rotation::{AutomaticRotation, PendingRotation};
     use crate::{Caller, NoConditions, permit_key};
 
     /// Catches missed dates that cause more than one rotation, and a schedule that drifts or stops advancing.

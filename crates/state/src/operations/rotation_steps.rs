@@ -2,9 +2,9 @@
 
 use keyrum_types::{RotationKind, UnixMillis};
 
+use crate::data::key::{Key, KeyRef, MaterialVersion};
+use crate::data::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
 use crate::event::Event;
-use crate::records::key::{Key, KeyRef, MaterialVersion};
-use crate::records::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
 use crate::state::State;
 
 /// Returns a copy of a key's rotation settings and history, or the default if the key has no rotation row.

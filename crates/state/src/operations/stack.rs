@@ -1,7 +1,7 @@
 //! Implements `RecordStackResources`, which stores the resources that belong to CloudFormation stacks.
 
 use crate::command::RecordStackResources;
-use crate::records::row::{Row, RowName};
+use crate::data::row::{Row, RowName};
 use crate::{Event, Feature, Outcome, StackResource, State};
 
 /// Decides `RecordStackResources`.

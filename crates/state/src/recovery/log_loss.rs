@@ -16,8 +16,8 @@ use std::sync::Arc;
 use keyrum_types::Region;
 use keyrum_types::planted::{self, Bug};
 
-use crate::records::recovery::{LogLoss, RecoveryStep};
-use crate::records::row::{Row, RowName};
+use crate::data::recovery::{LogLoss, RecoveryStep};
+use crate::data::row::{Row, RowName};
 use crate::{Command, Feature, State, command};
 
 /// The number of revisions that the identities' home Region, which assigns them, skips after a loss below

@@ -12,8 +12,8 @@ use std::fmt;
 use keyrum_types::{KeyState, MaterialId, Region};
 
 use super::view::{KeyView, MemberView};
-use crate::records::family::{RosterEntry, Transition};
-use crate::records::recovery::FamilyStep;
+use crate::data::family::{RosterEntry, Transition};
+use crate::data::recovery::FamilyStep;
 
 /// Plans the repair of a multi-Region key from the Regions' views of one key ID.
 pub struct RepairPlanner<'s> {

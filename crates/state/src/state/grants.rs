@@ -17,8 +17,8 @@ use keyrum_types::{AccountId, GrantId};
 use rpds::RedBlackTreeMapSync as Map;
 
 use crate::Feature;
-use crate::records::grant::{Grant, GrantPrincipal, GrantTerms};
-use crate::records::key::KeyRef;
+use crate::data::grant::{Grant, GrantPrincipal, GrantTerms};
+use crate::data::key::KeyRef;
 use crate::state::State;
 use crate::state::grantee_index::GranteeIndex;
 

@@ -10,14 +10,14 @@ use keyrum_types::{AccountId, Region};
 use rpds::RedBlackTreeMapSync as Map;
 
 use crate::Feature;
-use crate::records::catch_up::IdentityBacklog;
-use crate::records::family::Subject;
-use crate::records::identity::{
+use crate::data::catch_up::IdentityBacklog;
+use crate::data::family::Subject;
+use crate::data::identity::{
     AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate, Role,
     SessionKey, SharedIdentity, User,
 };
-use crate::records::organization::Organization;
-use crate::records::row::Row;
+use crate::data::organization::Organization;
+use crate::data::row::Row;
 use crate::state::State;
 
 /// The account whose name sorts before that of every other identity, for the start of range queries.

@@ -11,7 +11,7 @@ use keyrum_types::KeyState;
 use super::State;
 use crate::KeyRef;
 use crate::codec;
-use crate::records::row::Row;
+use crate::data::row::Row;
 
 impl State {
     /// Returns a description of the first broken invariant: a row that contradicts the others, or an index that differs

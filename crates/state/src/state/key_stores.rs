@@ -7,8 +7,8 @@ use std::sync::Arc;
 use keyrum_types::{AccountId, KeyStoreId};
 use rpds::RedBlackTreeMapSync as Map;
 
-use crate::records::key::KeyRef;
-use crate::records::key_store::{BackingKeyLink, KeyStore, KeyStoreRef};
+use crate::data::key::KeyRef;
+use crate::data::key_store::{BackingKeyLink, KeyStore, KeyStoreRef};
 
 /// All custom key stores of a Region and their keys, with their indexes.
 #[derive(Clone)]

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use keyrum_types::AccountId;
 
+use crate::data::group::Group;
+use crate::data::identity::{Identity, IdentityName};
+use crate::data::managed_policy::{IamSettings, ManagedPolicy, PolicyArn};
+use crate::data::stored_policy::StoredPolicy;
 use crate::identity::{aws_policy_document, evaluated_aws_policy};
-use crate::records::group::Group;
-use crate::records::identity::{Identity, IdentityName};
-use crate::records::managed_policy::{IamSettings, ManagedPolicy, PolicyArn};
-use crate::records::stored_policy::StoredPolicy;
 use crate::state::State;
 
 /// An identity policy that applies to a user or role.

@@ -14,13 +14,13 @@ use super::grants::Grants;
 use super::identities::Identities;
 use super::key_stores::KeyStores;
 use super::{LEAST_ALIAS, State, least_key_id};
+use crate::data::channel::Channel;
+use crate::data::domain_key::DomainKeyVersion;
+use crate::data::family::{AwaitedImport, Family, Message, Stamp, Subject, Transition};
+use crate::data::import;
+use crate::data::rotation::{PendingRotation, Rotation};
+use crate::data::row::{DedupWindow, MemberTombstone, Registers, Row};
 use crate::digest::RowHash;
-use crate::records::channel::Channel;
-use crate::records::domain_key::DomainKeyVersion;
-use crate::records::family::{AwaitedImport, Family, Message, Stamp, Subject, Transition};
-use crate::records::import;
-use crate::records::rotation::{PendingRotation, Rotation};
-use crate::records::row::{DedupWindow, MemberTombstone, Registers, Row};
 use crate::{Alias, Digest, Feature, Imports, Key, KeyRef, LastUse, MaterialVersion, Refusal};
 
 impl State {
@@ -471,7 +471,7 @@ impl State {
     }
 
     /// Returns the record of a log loss, until every other Region has been compared with this one.
-    pub(crate) fn log_loss(&self) -> Option<&crate::records::recovery::LogLoss> {
+    pub(crate) fn log_loss(&self) -> Option<&crate::data::recovery::LogLoss> {
         self.log_loss.as_deref()
     }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use keyrum_types::Region;
 use rpds::RedBlackTreeMapSync as Map;
 
-use crate::records::catch_up::CatchUp;
-use crate::records::identity::{IdentityName, IdentityUpdate};
-use crate::records::row::Row;
+use crate::data::catch_up::CatchUp;
+use crate::data::identity::{IdentityName, IdentityUpdate};
+use crate::data::row::Row;
 
 /// The staged versions and the unfinished catch-ups, by sending Region.
 #[derive(Clone, Default)]

@@ -10,7 +10,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_state::Caller;
-use keyrum_types::{AccountId, Region, UnixMillis, record};
+use keyrum_types::{AccountId, Region, UnixMillis, binary};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -63,14 +63,14 @@ pub(super) fn token(input: &AssumeRoleInput, session: &Session, region: &Region)
         region: region.clone(),
     };
     let mut bytes = Vec::new();
-    record::append(&mut bytes, &token);
+    binary::append(&mut bytes, &token);
     format!("{PREFIX}{}", STANDARD.encode(bytes))
 }
 
 impl Token {
     fn decode(text: &str) -> Option<Self> {
         let bytes = STANDARD.decode(text.strip_prefix(PREFIX)?).ok()?;
-        let (token, rest) = record::decode_prefix(&bytes).ok()?;
+        let (token, rest) = binary::decode_prefix(&bytes).ok()?;
         rest.is_empty().then_some(token)
     }
 

@@ -3,7 +3,7 @@
 use keyrum_types::{CryptographicOperation, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::records::key::KeyRef;
+use crate::data::key::KeyRef;
 
 /// A successful cryptographic operation with a key.
 ///

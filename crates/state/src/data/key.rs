@@ -8,7 +8,7 @@ use keyrum_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::records::stored_policy::StoredPolicy;
+use crate::data::stored_policy::StoredPolicy;
 
 /// A KMS key. The type is deliberately compact, because a Region can hold a hundred thousand keys in memory.
 ///

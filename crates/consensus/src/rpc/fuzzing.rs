@@ -1,4 +1,4 @@
-//! Lists the records that this crate decodes from peers and from disk, for the fuzz target `records`.
+//! Lists the types that this crate decodes from peers and from disk, for the fuzz target `records`.
 
 use std::collections::BTreeSet;
 
@@ -18,10 +18,10 @@ use crate::snapshot::transfer::{Piece, TransferHeader};
 use crate::state_machine::digest_check::DigestResponse;
 use crate::{Delivery, HistoryEntry, HistoryPart, IdentityProgress, Receipt};
 
-/// Decodes `bytes` as every kind of record, and discards the results.
-pub fn decode_as_every_record(bytes: &[u8]) {
+/// Decodes `bytes` as each of those types, and discards the results.
+pub fn decode_as_every_type(bytes: &[u8]) {
     macro_rules! decode_with {
-        ($module:ident: $($record:ty),+) => {$(let _ = $module::decode::<$record>(bytes);)+};
+        ($module:ident: $($decoded:ty),+) => {$(let _ = $module::decode::<$decoded>(bytes);)+};
     }
     decode_with!(
         codec: Handshake, PresenceRequest, PresenceResponse, MembershipChange, MembershipResponse, BTreeSet<NodeId>,

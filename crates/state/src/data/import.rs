@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use keyrum_types::{ImportType, MaterialId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::records::key::{Key, MaterialVersion};
+use crate::data::key::{Key, MaterialVersion};
 
 /// The parameters of an ImportKeyMaterial request, apart from the key and the material.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

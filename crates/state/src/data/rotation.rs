@@ -3,7 +3,7 @@
 use keyrum_types::{KeyState, MaterialId, MultiRegionRole, RotationDays, RotationKind, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::records::key::{Key, MaterialVersion};
+use crate::data::key::{Key, MaterialVersion};
 
 /// The date that a rotation gets when date arithmetic saturates. It is never due, because no later date could follow
 /// it.

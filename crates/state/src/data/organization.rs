@@ -15,7 +15,7 @@ use keyrum_types::unicode::Quoted;
 use serde::{Deserialize, Serialize};
 
 use crate::Feature;
-use crate::records::stored_policy::StoredPolicy;
+use crate::data::stored_policy::StoredPolicy;
 
 /// The maximum size of the organization, which is one log entry and one message.
 pub const ORGANIZATION_BYTES_MAX: usize = 2 << 20;

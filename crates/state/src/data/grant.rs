@@ -6,7 +6,7 @@ use keyrum_authz::Constraints;
 use keyrum_types::{AccountId, GrantId, GrantOperation, Region, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::records::key::KeyRef;
+use crate::data::key::KeyRef;
 
 /// The grantee or the retiring principal of a grant.
 ///

@@ -13,11 +13,11 @@ use keyrum_authz::{Policy, PolicyKind};
 use keyrum_types::{AccountId, Region, SealedMaterial, UnixMillis};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::records::feature_level::Feature;
-use crate::records::group::{Group, InstanceProfile};
-use crate::records::managed_policy::{IamSettings, ManagedPolicy};
-use crate::records::organization::Organization;
-use crate::records::stored_policy::StoredPolicy;
+use crate::data::feature_level::Feature;
+use crate::data::group::{Group, InstanceProfile};
+use crate::data::managed_policy::{IamSettings, ManagedPolicy};
+use crate::data::organization::Organization;
+use crate::data::stored_policy::StoredPolicy;
 
 /// The name of an identity. An account cannot have two users, or two roles, whose names differ only in case.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_types::{AccountId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::records::stored_policy::StoredPolicy;
+use crate::data::stored_policy::StoredPolicy;
 
 /// A customer managed policy.
 ///

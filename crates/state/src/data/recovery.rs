@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
-use crate::records::family::RosterEntry;
-use crate::records::feature_level::Feature;
-use crate::records::identity::{IdentityName, IdentityUpdate};
-use crate::records::key::KeyRef;
-use crate::records::rotation::AutomaticRotation;
+use crate::data::family::RosterEntry;
+use crate::data::feature_level::Feature;
+use crate::data::identity::{IdentityName, IdentityUpdate};
+use crate::data::key::KeyRef;
+use crate::data::rotation::AutomaticRotation;
 
 /// The maximum number of families in one [`RecoveryStep::Families`]. Each sends records with all of its material.
 pub const FAMILY_STEPS_MAX: usize = 64;

@@ -9,19 +9,19 @@ use keyrum_types::planted::{self, Bug};
 use keyrum_types::{AccountId, AliasName, GrantId, NodeId, Region, UnixMillis, byte_string};
 use serde::{Deserialize, Serialize};
 
-use crate::records::catch_up::CatchUp;
-use crate::records::channel::Channel;
-use crate::records::domain_key::DomainKeyVersion;
-use crate::records::family::{AwaitedImport, Family, Message, Stamp};
-use crate::records::grant::Grant;
-use crate::records::identity::{IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate};
-use crate::records::import::Imports;
-use crate::records::key::{Alias, Key, KeyRef};
-use crate::records::key_store::{BackingKeyLink, KeyStore, KeyStoreRef};
-use crate::records::last_use::LastUse;
-use crate::records::recovery::LogLoss;
-use crate::records::rotation::Rotation;
-use crate::records::stack::StackResource;
+use crate::data::catch_up::CatchUp;
+use crate::data::channel::Channel;
+use crate::data::domain_key::DomainKeyVersion;
+use crate::data::family::{AwaitedImport, Family, Message, Stamp};
+use crate::data::grant::Grant;
+use crate::data::identity::{IdentityName, IdentityReplicationState, IdentityRow, IdentityUpdate};
+use crate::data::import::Imports;
+use crate::data::key::{Alias, Key, KeyRef};
+use crate::data::key_store::{BackingKeyLink, KeyStore, KeyStoreRef};
+use crate::data::last_use::LastUse;
+use crate::data::recovery::LogLoss;
+use crate::data::rotation::Rotation;
+use crate::data::stack::StackResource;
 
 /// One entry of the state. Snapshots and the digest are built from encoded rows, so released variants must never change
 /// their meaning or position.

@@ -19,11 +19,11 @@ use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeySpec, KeyUsage, MaterialId, Origin, Region, RotationKind, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::records::caller::Caller;
-use crate::records::feature_level::Feature;
-use crate::records::identity::{IdentityName, IdentityUpdate};
-use crate::records::key::{Key, KeyRef, MaterialVersion};
-use crate::records::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
+use crate::data::caller::Caller;
+use crate::data::feature_level::Feature;
+use crate::data::identity::{IdentityName, IdentityUpdate};
+use crate::data::key::{Key, KeyRef, MaterialVersion};
+use crate::data::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
 use crate::refusal::Refusal;
 
 /// The version number of a family record. Stamps are ordered by epoch and then by version, and can be compared only

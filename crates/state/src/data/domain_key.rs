@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use keyrum_types::{Fingerprint, MaterialId, NodeId, Region, SealedMaterial, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::records::identity::IdentityName;
-use crate::records::key::KeyRef;
-use crate::records::key_store::KeyStoreRef;
+use crate::data::identity::IdentityName;
+use crate::data::key::KeyRef;
+use crate::data::key_store::KeyStoreRef;
 
 /// One version of the Region's domain key.
 ///

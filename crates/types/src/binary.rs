@@ -1,4 +1,4 @@
-//! Encodes and decodes records with bincode's standard configuration. No other product code uses bincode.
+//! Encodes and decodes values with bincode's standard configuration. No other product code uses bincode.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,10 +19,10 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), St
     Ok((value, &bytes[used..]))
 }
 
-/// Appends the encoding of `record` to `bytes`.
-pub fn append<T: Serialize>(bytes: &mut Vec<u8>, record: &T) {
-    bincode::serde::encode_into_writer(record, VecWriter(bytes), bincode::config::standard())
-        .expect("records are plain data, and writing to a Vec cannot fail");
+/// Appends the encoding of `value` to `bytes`.
+pub fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
+    bincode::serde::encode_into_writer(value, VecWriter(bytes), bincode::config::standard())
+        .expect("values are plain data, and writing to a Vec cannot fail");
 }
 
 /// A bincode writer that appends to a vector. Most writes are single bytes, so `write` is inlined and has a fast path

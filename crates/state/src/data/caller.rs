@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use keyrum_types::{AccountId, Region, UnixMillis, last_field_of, root_arn};
 use serde::{Deserialize, Serialize};
 
-use crate::records::identity::IdentityName;
+use crate::data::identity::IdentityName;
 
 /// The entry of [`Caller::conditions`] that marks a session of an undeclared role. Its value is the role's ARN.
 pub const UNDECLARED_ROLE: &str = "keyrum:undeclaredrole";

@@ -5,8 +5,8 @@
 
 use keyrum_types::{MaterialId, RotationKind};
 
-use crate::records::family::FamilyDefinition;
-use crate::records::rotation::CompletedRotation;
+use crate::data::family::FamilyDefinition;
+use crate::data::rotation::CompletedRotation;
 
 impl FamilyDefinition {
     /// Returns this record, extended by every material version that only `other` lists. Returns `None` if there is no

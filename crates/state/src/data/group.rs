@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use keyrum_types::{AccountId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::records::managed_policy::IamSettings;
-use crate::records::stored_policy::StoredPolicy;
+use crate::data::managed_policy::IamSettings;
+use crate::data::stored_policy::StoredPolicy;
 
 /// A group of users. Each user lists its own groups, so that leaving one is a change to a single identity.
 ///
