@@ -194,6 +194,23 @@ fn an_application_without_calls_stops_a_sweep() {
     }
 }
 
+/// Catches an application that looks available because it crashed at its first error.
+#[test]
+fn a_failed_application_has_no_figures() {
+    let directory = tempfile::tempdir().unwrap();
+    let scenario = "title = 't'\nminutes = 0.05\n[topology]\nregions = 1\nnodes = 1";
+    std::fs::write(directory.path().join("s.toml"), scenario).unwrap();
+    let program = format!("{}\nexit $KEYRUM_LAB_VALUES_STATUS", super::run::CREATE_KEY);
+    std::fs::write(directory.path().join("app.sh"), program).unwrap();
+
+    let line = "keyrum lab sweep s.toml --vary values.status=0,3 --seeds 1 --json -o r.html -- bash app.sh";
+    let output = shell(directory.path(), line);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let sweep: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(median(&sweep["cells"][0], "calls"), 1.0, "{sweep}");
+    assert_eq!(sweep["cells"][1]["measurements"]["calls"], Value::Null, "{sweep}");
+}
+
 /// Catches a value that does not reach the application, and metrics that differ from what its threads saw, because they
 /// count its retries, its fallbacks or the calls of the scenario's script.
 #[test]

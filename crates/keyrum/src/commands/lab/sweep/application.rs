@@ -3,7 +3,7 @@
 //! The runs take turns, because parallel ones would compete for the machine, and distort each other's latencies.
 
 use keyrum_control::signals::Signals;
-use keyrum_lab::experiment::Experiment;
+use keyrum_lab::experiment::{CheckVerdict, Experiment};
 use keyrum_lab::formatting::shell_quote;
 use keyrum_lab::measure::Measurements;
 use keyrum_lab::outputs::{Outputs, fold, print_warnings};
@@ -89,8 +89,9 @@ fn record(cell: &mut Cell, experiment: &Experiment, seed: u64, args: &LabSweep) 
     let conclusion = experiment.conclusion();
     cell.add_result(seed, conclusion.status, conclusion.reasons.first(), experiment.replay.clone());
 
-    // Without a call of the application, the metrics would be those of the script.
-    if experiment.has_application() {
+    // An application that crashed or missed the faults has met few of them, so its figures would look too good.
+    let mut results = experiment.check_results.iter();
+    if results.any(|result| result.checker == "program" && result.verdict == CheckVerdict::True) {
         let adds_defaults = true;
         cell.summary.merge(&Summary::of(experiment, seed, None, &args.view.metrics, adds_defaults));
         cell.add_measurements(Measurements::of(experiment));
