@@ -84,7 +84,9 @@ fn csv_results(replay: &str, field: impl Fn(&Metric, &Statistic) -> String) -> V
         for metric in &METRICS[metrics] {
             fields.extend(STATISTICS[statistics.clone()].iter().map(|statistic| field(metric, statistic)));
         }
-        fields.extend((index == 0).then(|| replay.to_owned()));
+        if index == 0 {
+            fields.push(replay.to_owned());
+        }
     }
     fields
 }
@@ -158,7 +160,9 @@ impl Cell {
         };
         let mut text = format_rounded(spread.median);
         text.extend(Caveat::ALL.into_iter().filter(applies).map(|caveat| caveat.mark().0));
-        text.extend((measured + failures < self.runs.len()).then_some('*'));
+        if measured + failures < self.runs.len() {
+            text.push('*');
+        }
         text
     }
 
@@ -293,7 +297,9 @@ impl Sweep {
         let medians = self.metrics().flat_map(|metric| self.cells.iter().map(move |cell| cell.median_text(metric)));
         let medians = Vec::from_iter(medians);
         for (mark, explanation) in Caveat::ALL.map(Caveat::mark) {
-            notes.extend(medians.iter().any(|median| median.contains(mark)).then(|| explanation.to_owned()));
+            if medians.iter().any(|median| median.contains(mark)) {
+                notes.push(explanation.to_owned());
+            }
         }
         if medians.iter().any(|median| median == FAILED) {
             notes.push(

@@ -340,7 +340,9 @@ impl ScenarioInjector {
             // polls again.
             stopped.iter().for_each(|node| self.observations.record_status(node, None, self.recorder.now_us()));
             // Stopping nodes counts as one effect. The effects of other faults are counted when they end.
-            window.effects = window.effects.or((!stopped.is_empty()).then_some(1));
+            if !stopped.is_empty() {
+                window.effects.get_or_insert(1);
+            }
             if let Undo::RestorePower(power_cut) = undo {
                 window.effects = power_cut.lost_changes;
                 self.power_losses.insert(self.windows.len());

@@ -64,7 +64,7 @@ impl NamedCaller {
             Self::Role(written) | Self::Bare(written) => {
                 let found = self.look_up(known, default_account).and_then(Result::ok);
                 // A wrong path stays, so that STS rejects it.
-                let role = found.as_ref().filter(|_| written.path.is_empty()).unwrap_or(written);
+                let role = if written.path.is_empty() { found.as_ref().unwrap_or(written) } else { written };
                 (role.account, Some(format!("{}{}", role.path, role.name)))
             }
         };

@@ -375,7 +375,7 @@ fn check_metric(
     let mismatch = |what: String| Err(LineError::mismatch(format!("{name} is {what}")));
     let value = measured.values.get(name).copied();
     // The clean-up adds elections instead of shortening them.
-    let whole_value = whole.values.get(name).copied().filter(|_| name != "leader_changes");
+    let whole_value = if name == "leader_changes" { None } else { whole.values.get(name).copied() };
     let is_cut_short = measured.lower_bounds.contains(name) && value != whole_value;
 
     match (value, whole_value) {

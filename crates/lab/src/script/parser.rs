@@ -513,7 +513,8 @@ impl Parser<'_> {
         }
 
         let is_fault = first == "heal" || parse_kind(first).is_ok();
-        if let Some(fault) = is_fault.then_some(first).or(faults_meant_by(first).map(|faults| faults[0])) {
+        let meant = if is_fault { Some(first) } else { faults_meant_by(first).map(|faults| faults[0]) };
+        if let Some(fault) = meant {
             return Err(format!("there is no statement `{first}`; did you mean `fault {fault}`?"));
         }
 

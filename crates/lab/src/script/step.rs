@@ -76,7 +76,9 @@ impl LineResult {
             add(&mut step.detailed_results, self.detailed.as_ref().unwrap_or(&self.text), 1);
         }
         add(&mut step.results, &self.text, 1);
-        if let Some(message) = self.message.filter(|_| step.shown_results().contains_key(&self.text)) {
+        if let Some(message) = self.message
+            && step.shown_results().contains_key(&self.text)
+        {
             step.messages.entry(self.text).or_insert(message);
         }
 

@@ -290,14 +290,19 @@ impl Template {
     pub(super) fn parse(word: &str, target: &MemberPath, scope: &Scope) -> Result<Self, String> {
         let text = unquote(word)?;
         let mut parts = Vec::new();
-        let literal = |text: &str| (!text.is_empty()).then(|| TemplatePart::Text(text.replace("$$", "$")));
+        let literal = |text: &str| TemplatePart::Text(text.replace("$$", "$"));
         let mut rest = text.as_str();
         while let Some((before, reference, after)) = next_variable(rest) {
-            parts.extend(literal(before));
+            if !before.is_empty() {
+                parts.push(literal(before));
+            }
             parts.push(TemplatePart::parse_variable(reference, target, scope)?);
             rest = after;
         }
-        parts.extend(literal(rest));
+        if !rest.is_empty() {
+            parts.push(literal(rest));
+        }
+
         // A blob or a response may contain a secret, which the recorder could not recognize and redact inside a longer
         // text.
         let may_be_secret = |part: &TemplatePart| match part {
@@ -320,10 +325,13 @@ impl Template {
 
     /// Returns the template's text, unless it contains a variable or is `null`.
     pub(super) fn literal(&self) -> Option<String> {
+        if self.is_null {
+            return None;
+        }
         let text = |part: &TemplatePart| {
             if let TemplatePart::Text(text) = part { Some(text.clone()) } else { None }
         };
-        self.parts.iter().map(text).collect::<Option<String>>().filter(|_| !self.is_null)
+        self.parts.iter().map(text).collect()
     }
 
     /// Fails if the template is a constant that is not among the values of its enumeration type.
@@ -354,7 +362,10 @@ impl Template {
             let TemplatePart::Variable { name, member, .. } = part else {
                 return None;
             };
-            let saved = variables.get(&error_variable(name)).filter(|_| variables.get(name) == Some(&Value::Null))?;
+            if !variables.get(name)?.is_null() {
+                return None;
+            }
+            let saved = variables.get(&error_variable(name))?;
             let error = saved["error"].as_str()?;
             let message = saved["message"].as_str()?;
             Some(if member.path.is_empty() { format!("{error}: {message}") } else { error.to_owned() })

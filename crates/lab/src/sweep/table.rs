@@ -193,7 +193,9 @@ fn tables(settings: &[Column], mut columns: Vec<Column>, width: usize) -> String
                 let _ = writeln!(text, "{}", line.trim_end());
             }
         }
-        text.extend((!rest.is_empty()).then_some('\n'));
+        if !rest.is_empty() {
+            text.push('\n');
+        }
     }
     text
 }

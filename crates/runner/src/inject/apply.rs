@@ -163,7 +163,7 @@ impl ScenarioInjector {
     ) -> Result<Undo, Failure> {
         let nodes_to_restart =
             faults.iter().filter(|(_, fault)| fault.stops_node()).map(|(node, _)| node.clone()).collect();
-        let targets = faults.iter().filter(|_| !is_rule).map(|(node, _)| node.clone()).collect();
+        let targets = if is_rule { Vec::new() } else { faults.iter().map(|(node, _)| node.clone()).collect() };
         let (drops_packets, fault_numbers) = self.inject_node_faults(plan_index, faults, injector, is_rule).await?;
 
         let mut api_fault_number = None;
@@ -215,9 +215,10 @@ impl ScenarioInjector {
             }
         }
 
-        let Some(packets) = self.packets.as_ref().filter(|_| !packet_faults.is_empty()) else {
+        if packet_faults.is_empty() {
             return Ok((false, node_fault_numbers));
-        };
+        }
+        let packets = self.packets.as_ref().expect("only a run with a packet filter has packet faults");
         let nodes = NodeAddresses::find(&self.data_dir)?;
         if let Err(failure) = packets.inject(plan_index, &packet_faults, &nodes).await {
             clear_node_faults(injector, &node_fault_numbers).await;

@@ -40,7 +40,7 @@ impl ScenarioInjector {
                     effects_total += cleared.answered;
                     self.windows[window_index].drawn_from = (cleared.fault.share < 1.0).then_some(cleared.met);
                 }
-                if let Some(packets) = self.packets.as_ref().filter(|_| drops_packets) {
+                if drops_packets && let Some(packets) = &self.packets {
                     effects_total += packets.clear(plan_index).await?;
                 }
                 if !node_fault_numbers.is_empty() {

@@ -135,8 +135,12 @@ pub(super) fn sim_flags(args: &LabSim) -> Vec<String> {
     add("--history", history.map(|file| file.display().to_string()));
     add("--space-time", args.space_time.map(|mechanism| mechanism.to_string()));
     flags.extend(args.deployment.flags().iter().map(|flag| flag.to_string_lossy().into_owned()));
-    flags.extend(args.swarm.then(|| "--swarm".to_owned()));
-    flags.extend(args.outputs.measure.then(|| "--measure".to_owned()));
+    if args.swarm {
+        flags.push("--swarm".to_owned());
+    }
+    if args.outputs.measure {
+        flags.push("--measure".to_owned());
+    }
     flags
 }
 

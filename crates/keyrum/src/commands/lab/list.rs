@@ -90,8 +90,11 @@ fn list_catalog() -> Result<ExitCode, Failure> {
 /// Returns the lab commands that run a scenario's text without further flags. `entry` is its place in the catalog.
 fn commands(source: &str, entry: Option<&Entry>) -> Vec<&'static str> {
     let supported = MODES.into_iter().filter(|(_, mode)| is_supported(source, *mode));
-    let sweep = entry.is_some_and(|entry| !entry.axes.is_empty()).then_some("sweep");
-    supported.map(|(command, _)| command).chain(sweep).collect()
+    let mut commands = Vec::from_iter(supported.map(|(command, _)| command));
+    if entry.is_some_and(|entry| !entry.axes.is_empty()) {
+        commands.push("sweep");
+    }
+    commands
 }
 
 fn is_supported(source: &str, mode: ExecutionMode) -> bool {

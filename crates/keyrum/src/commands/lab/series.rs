@@ -53,12 +53,14 @@ pub(super) async fn run(args: &LabSim, options: &SimOptions) -> Result<ExitCode,
             if has_failed {
                 is_found.set(args.is_search());
             }
-            let mut text = series
-                .add_verdict(&verdict)
-                .filter(|_| has_failed || !args.is_search())
-                .map_or_default(|line| line + "\n");
+            let mut text = match series.add_verdict(&verdict) {
+                Some(line) if has_failed || !args.is_search() => line + "\n",
+                _ => String::new(),
+            };
             summary.merge(&verdict.summary);
-            if let Some(measurements) = verdict.measurements.as_ref().filter(|_| detail == Detail::Full) {
+            if detail == Detail::Full
+                && let Some(measurements) = &verdict.measurements
+            {
                 text += &format!("seed {seed} measured:\n{}", measurements.topics_text());
                 measured.cells[0].add_measurements(measurements.clone());
             }

@@ -35,7 +35,9 @@ pub(super) async fn shrink(args: &LabSim) -> Result<ExitCode, Failure> {
         output::print_stderr(&format!("the failure still occurs with {remaining} faults (after {runs} runs)"));
         *smallest.borrow_mut() = verdict.clone();
     };
-    if let Some(first) = original.findings.first().filter(|_| original.status == Status::Failed) {
+    if original.status == Status::Failed
+        && let Some(first) = original.findings.first()
+    {
         let count = original.plan.len();
         output::print_stderr(&format!("failure with all {count} planned faults: {first}"));
     }

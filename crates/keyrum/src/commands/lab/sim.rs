@@ -126,7 +126,7 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
         let files = Outputs::from(&args.outputs);
 
         // The diagram's messages would multiply the size of a history, and only `keyrum lab compare` reads them there.
-        let diagram = experiment.space_time.take_if(|_| args.space_time.is_none());
+        let diagram = if args.space_time.is_none() { experiment.space_time.take() } else { None };
         outputs::write_files(&experiment, &verdict.summary, &Outputs { report: None, ..files.clone() })?;
         experiment.space_time = experiment.space_time.take().or(diagram);
         outputs::write_files(&experiment, &verdict.summary, &Outputs { history: None, ..files })?;

@@ -107,7 +107,7 @@ impl ScriptClient<'_> {
             let mismatch = format!("expected {}, but got {detail}", call.expected_text);
             if !retries_through_faults || outcome.is_definite() {
                 let result = Some(Unexpected { expected: call.expected_text.clone(), received: actual });
-                let calls = Vec::from_iter(call.identity_operation.is_none().then_some(self.api.last_call));
+                let calls = if call.identity_operation.is_none() { vec![self.api.last_call] } else { Vec::new() };
                 return Err(LineError::Mismatch { message: mismatch, calls, result });
             }
             if Instant::now() >= deadline {

@@ -144,7 +144,7 @@ impl Parser<'_> {
         let algorithm = parameters.strip_prefix('$').and_then(|name| self.wrapping_algorithms.get(name));
         let algorithm =
             algorithm.ok_or_else(|| format!("{parameters} must be a saved GetParametersForImport response"))?;
-        let algorithm = WrappingAlgorithm::from_name(algorithm).filter(|_| algorithm.starts_with("RSA"));
+        let algorithm = if algorithm.starts_with("RSA") { WrappingAlgorithm::from_name(algorithm) } else { None };
         // A value is parsed as a *member*, a typed field of a request or response. The material has no member of its
         // own, so it is parsed as a `Plaintext` with the public key's type, a blob.
         let public_key = MemberPath::of_response("GetParametersForImport", "PublicKey")?;

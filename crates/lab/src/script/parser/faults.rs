@@ -83,10 +83,11 @@ impl Parser<'_> {
 fn unquoted_words(line: &[&str]) -> Result<Vec<String>, String> {
     let mut words = grammar::split(&unquote(line[0])?)?;
     for word in &line[1..] {
-        match word.split_once('=').filter(|_| !word.starts_with(['"', '\''])) {
+        let is_quoted = word.starts_with(['"', '\'']);
+        match word.split_once('=') {
             Some(("--key", value)) => words.extend(["--key".to_owned(), unquote(value)?]),
-            Some((name, value)) => words.push(format!("{name}={}", unquote(value)?)),
-            None => words.push(unquote(word)?),
+            Some((name, value)) if !is_quoted => words.push(format!("{name}={}", unquote(value)?)),
+            _ => words.push(unquote(word)?),
         }
     }
     Ok(words)
