@@ -42,19 +42,19 @@ impl FromStr for Axis {
         let Override { name, value } = text.parse().map_err(|_| EXPECTED)?;
         // A comma inside an array or a table is part of the value.
         let mut depth = 0;
-        let parts = value.split(|c| {
+        let items = value.split(|c| {
             depth += i32::from(matches!(c, '[' | '{')) - i32::from(matches!(c, ']' | '}'));
             c == ',' && depth == 0
         });
         let mut values: Vec<String> = Vec::new();
-        for part in parts.map(str::trim) {
-            if part.is_empty() {
+        for item in items.map(str::trim) {
+            if item.is_empty() {
                 return Err(EXPECTED.to_owned());
             }
-            if values.iter().any(|value| value == part) {
-                return Err(format!("the value {part} is listed twice"));
+            if values.iter().any(|value| value == item) {
+                return Err(format!("the value {item} is listed twice"));
             }
-            values.push(part.to_owned());
+            values.push(item.to_owned());
         }
         Ok(Self { name, values })
     }
@@ -421,7 +421,7 @@ impl Sweep {
     pub fn csv(&self) -> String {
         let names = self.axes.iter().map(|axis| axis.name.clone());
         let statuses = Cell::default().counts().map(|(word, _)| word.to_owned());
-        let metrics = csv_results("replay", |metric, (part, _)| format!("{}_{part}", metric.name));
+        let metrics = csv_results("replay", |metric, (statistic, _)| format!("{}_{statistic}", metric.name));
         let lines = BTreeSet::from_iter(self.cells.iter().flat_map(Cell::answers).map(|answer| answer.line));
         let line_names = lines.iter().map(|line| format!("line_{line}"));
         let mut text = csv_row(names.chain(statuses).chain(metrics).chain(line_names));

@@ -1,4 +1,4 @@
-//! A *game day* is a run whose command is a shell, in which the user injects faults by hand.
+//! A *game day* is a run whose program is a shell, in which the user injects faults by hand.
 //!
 //! It is recorded and checked like any run with a program. But the shell keeps the terminal, has no time limit and no
 //! verdict of its own, and the scenario's clients keep running, because a fault shows nothing without load.
@@ -20,14 +20,14 @@ const SHELLS: [&str; 6] = ["bash", "dash", "fish", "ksh", "sh", "zsh"];
 const FILE_STEM: &str = "game-day";
 
 impl RunOptions {
-    /// Returns whether the command is a shell that reads its commands from standard input.
+    /// Returns whether the program is a shell that reads its commands from standard input.
     pub(crate) fn is_game_day(&self) -> bool {
-        is_bare_shell(&self.command)
+        is_bare_shell(&self.program)
     }
 
     /// Returns whether the user's application takes the place of the scenario's clients.
     pub(crate) fn has_application(&self) -> bool {
-        !self.command.is_empty() && !self.is_game_day()
+        !self.program.is_empty() && !self.is_game_day()
     }
 
     /// Returns the options with which to run. No seed can repeat a game day, so it always writes its history and report.
@@ -49,9 +49,9 @@ impl RunOptions {
     }
 }
 
-/// Returns whether a command is a shell with options at most. A script or `-c` has an operand.
-fn is_bare_shell(command: &[OsString]) -> bool {
-    let Some((program, arguments)) = command.split_first() else {
+/// Returns whether a program is a shell with options at most. A script or `-c` has an operand.
+fn is_bare_shell(words: &[OsString]) -> bool {
+    let Some((program, arguments)) = words.split_first() else {
         return false;
     };
     Path::new(program).file_name().is_some_and(|name| SHELLS.iter().any(|shell| name == *shell))
@@ -92,12 +92,12 @@ mod tests {
     /// Catches an application in a shell script that loses its time limit and its verdict, and a shell that gets them.
     #[test]
     fn only_a_shell_without_a_script_begins_a_game_day() {
-        let is_shell = |command: &str| is_bare_shell(&Vec::from_iter(command.split_whitespace().map(OsString::from)));
-        for command in ["bash", "/bin/zsh -l", "bash --norc -i"] {
-            assert!(is_shell(command), "{command}");
+        let is_shell = |program: &str| is_bare_shell(&Vec::from_iter(program.split_whitespace().map(OsString::from)));
+        for program in ["bash", "/bin/zsh -l", "bash --norc -i"] {
+            assert!(is_shell(program), "{program}");
         }
-        for command in ["", "bash app.sh", "sh -c true", "bash -e app.sh", "python3", "./bash-test"] {
-            assert!(!is_shell(command), "{command}");
+        for program in ["", "bash app.sh", "sh -c true", "bash -e app.sh", "python3", "./bash-test"] {
+            assert!(!is_shell(program), "{program}");
         }
     }
 }

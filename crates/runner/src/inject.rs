@@ -166,7 +166,7 @@ impl ScenarioInjector {
         self.windows.iter().any(|window| !window.scheduled && window.effects > Some(0))
     }
 
-    /// Removes and returns the records of all faults so far.
+    /// Removes and returns the windows of all faults so far.
     pub(crate) fn take_windows(&mut self) -> Vec<FaultWindow> {
         // A power loss stops its nodes even if they have no unsynced writes, so it is enough that one power loss of the
         // run lost writes. The other power losses are then optional, as random faults always are.

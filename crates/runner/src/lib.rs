@@ -61,7 +61,7 @@ use testbed::run_experiment;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The options of `keyrum lab run`. The fields have the names of its flags.
+/// The options of `keyrum lab run`. The fields have the names of its flags and arguments.
 #[derive(Debug, Clone)]
 pub struct RunOptions {
     /// The scenario file.
@@ -85,7 +85,7 @@ pub struct RunOptions {
     /// How long the program may run after the last fault.
     pub program_limit: Option<Duration>,
     /// The program that replaces the workloads, with its arguments. A shell without a script runs beside them instead.
-    pub command: Vec<OsString>,
+    pub program: Vec<OsString>,
 }
 
 /// Runs a scenario, once or with several seeds. Returns the exit code of the worst status.
@@ -184,7 +184,7 @@ async fn run_seed(
     Ok(Some(status))
 }
 
-/// Runs a scenario with one seed, and returns its checked record, or `None` if it was interrupted.
+/// Runs a scenario with one seed, and returns its checked experiment, or `None` if it was interrupted.
 async fn run_checked(
     args: &RunOptions,
     scenario: &Scenario,
@@ -251,7 +251,7 @@ async fn run_checked(
 
 /// Reads the scenario of a run.
 fn load_scenario(args: &RunOptions, power_loss: Option<&Path>) -> Result<Scenario, Failure> {
-    let load = if args.command.is_empty() { Scenario::load_with } else { Scenario::load_for_application };
+    let load = if args.program.is_empty() { Scenario::load_with } else { Scenario::load_for_application };
     Ok(load(&args.file, process_mode(power_loss), &args.overrides)?)
 }
 

@@ -69,8 +69,8 @@ pub(crate) async fn request(data_dir: &Path, request: Request) -> Result<Reply, 
     Ok(RunningCluster::supervised(data_dir)?.request(request).await?)
 }
 
-/// Updates the clients' map of the cluster to its current nodes. The map is left unchanged if the cluster's record
-/// cannot be read, which happens while the record is being replaced.
+/// Updates the clients' map of the cluster to its current nodes. The map is left unchanged if the cluster's manifest
+/// cannot be read, which happens while the manifest is being replaced.
 pub fn update_cluster_map(cluster_map: &ClusterMap, data_path: &Path) {
     let Ok(data_dir) = DataDir::read(data_path) else {
         return;

@@ -128,7 +128,7 @@ impl Program {
             session: None,
         };
         environment.check_identity()?;
-        let mut prepared = prepare(&args.command, &environment)?;
+        let mut prepared = prepare(&args.program, &environment)?;
         prepared
             .env_remove(namespace::ORIGINAL_NAMESPACE_VARIABLE)
             .envs(scenario.application_variables())
@@ -182,10 +182,10 @@ impl Program {
     }
 }
 
-/// Prepares the user's command. Its environment directs its clients to the lab, and its output is captured.
-pub fn prepare(command: &[OsString], environment: &ClientEnvironment) -> io::Result<Command> {
-    let mut prepared = Command::new(&command[0]);
-    prepared.args(&command[1..]);
+/// Prepares the user's program. Its environment directs its clients to the lab, and its output is captured.
+pub fn prepare(program: &[OsString], environment: &ClientEnvironment) -> io::Result<Command> {
+    let mut prepared = Command::new(&program[0]);
+    prepared.args(&program[1..]);
     environment.apply_to(&mut prepared);
     if std::env::var_os("KEYRUM_BIN").is_none() {
         prepared.env("KEYRUM_BIN", std::env::current_exe()?);
@@ -194,7 +194,7 @@ pub fn prepare(command: &[OsString], environment: &ClientEnvironment) -> io::Res
     Ok(prepared)
 }
 
-/// Starts a prepared command.
+/// Starts a prepared program.
 pub fn spawn(command: &mut Command) -> io::Result<Child> {
     command.spawn().map_err(|error| {
         let name = command.as_std().get_program().to_string_lossy();

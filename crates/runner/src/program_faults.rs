@@ -1,5 +1,5 @@
 //! Detects the faults that the *program*, which is the user's application under test, injects itself with
-//! `keyrum fault` and `keyrum clock`. Each one is added to the run's record as a *window*, the period in which it was
+//! `keyrum fault` and `keyrum clock`. Each one is added to the experiment as a *window*, the period in which it was
 //! active.
 //!
 //! The runner polls the nodes and their supervisor process for active faults, kills, pauses and clock offsets. The lab
@@ -143,7 +143,7 @@ impl ProgramFaults {
         });
     }
 
-    /// Returns the records of the program's faults. Faults that are still active end at `now_us`.
+    /// Returns the windows of the program's faults. Faults that are still active end at `now_us`.
     pub(crate) fn take_windows(&self, now_us: u64) -> Vec<FaultWindow> {
         let mut state = self.0.borrow_mut();
         let mut windows = std::mem::take(&mut state.windows);

@@ -83,9 +83,9 @@ impl OutputCapture {
                 if echoes {
                     echo(chunk, is_stderr);
                 }
-                for part in chunk.split_inclusive(|byte| *byte == b'\n') {
-                    line.extend_from_slice(part);
-                    if part.ends_with(b"\n") || line.len() >= LINE_BYTES_MAX {
+                for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
+                    line.extend_from_slice(piece);
+                    if piece.ends_with(b"\n") || line.len() >= LINE_BYTES_MAX {
                         lock(&buffer).push_line(&line, is_stderr, recorder.now_us());
                         line.clear();
                     }

@@ -33,9 +33,9 @@ pub(crate) fn replay_command(args: &RunOptions) -> String {
         let limit = humantime::format_duration(limit).to_string();
         words.extend(["--program-limit".into(), limit.replace(' ', "").into()]);
     }
-    if !args.command.is_empty() {
+    if !args.program.is_empty() {
         words.push("--".into());
-        words.extend(args.command.iter().cloned());
+        words.extend(args.program.iter().cloned());
     }
 
     let words: Vec<String> = words.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();

@@ -30,7 +30,7 @@ impl CellRuns {
         replay_command(&self.args)
     }
 
-    /// Runs one seed, and returns its checked record, or `None` if it was interrupted.
+    /// Runs one seed, and returns its checked experiment, or `None` if it was interrupted.
     pub async fn run(&self, seed: u64, signals: &mut Signals) -> Result<Option<Experiment>, Failure> {
         let args = RunOptions { seed, seeds: None, ..self.args.clone() };
         let (power_loss, packets) = (None, None);

@@ -1,4 +1,4 @@
-//! Sets up one run on real processes: its cluster, clients and observer. Afterward, assembles the run's record.
+//! Sets up one run on real processes: its cluster, clients and observer. Afterward, assembles the experiment.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The default for how long the program may keep running after the last fault.
 const DEFAULT_PROGRAM_LIMIT: Duration = Duration::from_secs(60);
 
-/// Starts a cluster, runs the clients and faults on it, and stops it. Returns the record of the run, which the history
+/// Starts a cluster, runs the clients and faults on it, and stops it. Returns the experiment, which the history
 /// checkers have not yet examined.
 pub(crate) async fn run_experiment(
     scenario: &Scenario,
@@ -143,7 +143,7 @@ impl<'a> Testbed<'a> {
     }
 
     fn has_program(&self) -> bool {
-        !self.args.command.is_empty()
+        !self.args.program.is_empty()
     }
 
     /// Creates the context that all clients share.
@@ -246,7 +246,7 @@ impl<'a> Testbed<'a> {
         }
     }
 
-    /// Assembles the record of a finished run. Its `gaps` list what the run was meant to test but did not.
+    /// Assembles the experiment of a finished run. Its `gaps` list what the run was meant to test but did not.
     fn record(&self, active_run: &mut ActiveRun, mut outcome: RunOutcome) -> Experiment {
         let scenario = self.scenario;
         let recorder = &self.recorder;

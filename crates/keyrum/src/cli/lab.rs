@@ -507,7 +507,7 @@ impl From<LabRun> for RunOptions {
             keep: args.keep,
             power_loss: args.power_loss,
             program_limit: args.program_limit,
-            command: args.command,
+            program: args.command,
         }
     }
 }

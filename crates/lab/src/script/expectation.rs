@@ -150,8 +150,8 @@ impl Condition {
         scope: &Scope,
     ) -> Result<Vec<Self>, String> {
         let parse = |word: &String| {
-            let parts = Comparison::split(word).filter(|(path, ..)| !path.is_empty());
-            let (path, comparison, value) = parts.ok_or_else(|| {
+            let terms = Comparison::split(word).filter(|(path, ..)| !path.is_empty());
+            let (path, comparison, value) = terms.ok_or_else(|| {
                 format!("expected Member=value without spaces, but found `{word}`; separate alternatives with `or`")
             })?;
             let member = find_member(path)?;
@@ -235,7 +235,7 @@ impl Comparison {
             }
             (Self::Equal, ..) => numbers.map_or(actual == expected, |(one, other)| one == other),
             (Self::Contains, ..) => {
-                actual.as_str().zip(expected.as_str()).is_some_and(|(text, part)| text.contains(part))
+                actual.as_str().zip(expected.as_str()).is_some_and(|(text, fragment)| text.contains(fragment))
             }
             (Self::Less, ..) => numbers.is_some_and(|(one, other)| one < other),
             (Self::AtMost, ..) => numbers.is_some_and(|(one, other)| one <= other),

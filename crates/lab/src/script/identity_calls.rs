@@ -133,7 +133,7 @@ pub(super) fn credentials_in(response: &Value) -> Option<Session> {
 
 /// Adds a parameter to the fields of a form. The items of a list become fields such as `Tags.member.1.Key`.
 pub(super) fn add_fields(fields: &mut Map<String, Value>, path: &[String], value: Value) -> Result<(), String> {
-    let to_segment = |part: &String| part.parse::<usize>().map_or_else(|_| part.clone(), item_segment);
+    let to_segment = |name: &String| name.parse::<usize>().map_or_else(|_| name.clone(), item_segment);
     let name = Vec::from_iter(path.iter().map(to_segment)).join(".");
     let value = match value {
         Value::String(text) if LIST_PARAMETERS.contains(&name.as_str()) && text.starts_with('[') => {

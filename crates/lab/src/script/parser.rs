@@ -475,8 +475,8 @@ impl Parser<'_> {
             return Err("a metric covers the whole run; move this line out of its block".to_owned());
         }
         let text = words.join(" ");
-        let parts = Comparison::split(&text).and_then(|(name, sign, limit)| Some((name, sign, limit.parse().ok()?)));
-        let (name, comparison, limit) = parts.ok_or(
+        let terms = Comparison::split(&text).and_then(|(name, sign, limit)| Some((name, sign, limit.parse().ok()?)));
+        let (name, comparison, limit) = terms.ok_or(
             "expected a metric, a sign and a number without a unit, such as `expect metric failover_ms < 2000`",
         )?;
         let names = METRICS.map(|metric| metric.name);

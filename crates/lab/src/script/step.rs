@@ -1,4 +1,4 @@
-//! Adds the executions of a script's line to its *step* in the record of the run.
+//! Adds the executions of a script's line to its *step* in the experiment.
 //!
 //! An execution has a value, from which answers are computed, and texts, which the timeline shows as they are.
 

@@ -32,7 +32,7 @@ pub struct TimelineRow {
     pub statement: String,
     /// The line's results, which can be empty.
     pub result: String,
-    /// How long the line took, and what its call returned meanwhile. Each part begins with its separator.
+    /// How long the line took, and what its call returned meanwhile. Each remark begins with its separator.
     pub remarks: String,
 }
 

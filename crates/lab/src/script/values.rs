@@ -163,7 +163,7 @@ impl MemberPath {
     /// Returns the member's name for display. An item or the length of a list includes the list's name, as in
     /// `Aliases.length`.
     pub(super) fn label(&self) -> String {
-        let name_index = self.path.iter().rposition(|part| part.starts_with(char::is_uppercase));
+        let name_index = self.path.iter().rposition(|segment| segment.starts_with(char::is_uppercase));
         self.path[name_index.unwrap_or(0)..].join(".")
     }
 
@@ -225,7 +225,7 @@ pub(super) fn set_request_member(request: &mut Value, structure: ShapeId, path: 
 /// A value as a script writes it, which may contain variables.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Template {
-    parts: Vec<TemplatePart>,
+    pieces: Vec<Piece>,
     /// The type that the value must have, if the model has one for it.
     shape: Option<ShapeId>,
     /// Whether the value is the unquoted word `null`.
@@ -234,7 +234,7 @@ pub(super) struct Template {
 
 /// A piece of a template: literal text, or a reference to a variable or one of its members.
 #[derive(Debug, Clone, PartialEq)]
-enum TemplatePart {
+enum Piece {
     Text(String),
     Variable { name: String, member: MemberPath, is_blob: bool },
 }
@@ -289,33 +289,33 @@ impl Template {
     /// response's member with the same name as `target`, so `KeyId=$key` means `KeyId=$key.KeyId`.
     pub(super) fn parse(word: &str, target: &MemberPath, scope: &Scope) -> Result<Self, String> {
         let text = unquote(word)?;
-        let mut parts = Vec::new();
-        let literal = |text: &str| TemplatePart::Text(text.replace("$$", "$"));
+        let mut pieces = Vec::new();
+        let literal = |text: &str| Piece::Text(text.replace("$$", "$"));
         let mut rest = text.as_str();
         while let Some((before, reference, after)) = next_variable(rest) {
             if !before.is_empty() {
-                parts.push(literal(before));
+                pieces.push(literal(before));
             }
-            parts.push(TemplatePart::parse_variable(reference, target, scope)?);
+            pieces.push(Piece::parse_variable(reference, target, scope)?);
             rest = after;
         }
         if !rest.is_empty() {
-            parts.push(literal(rest));
+            pieces.push(literal(rest));
         }
 
         // A blob or a response may contain a secret, which the recorder could not recognize and redact inside a longer
         // text.
-        let may_be_secret = |part: &TemplatePart| match part {
-            TemplatePart::Text(_) => false,
-            TemplatePart::Variable { name, member, is_blob } => {
+        let may_be_secret = |piece: &Piece| match piece {
+            Piece::Text(_) => false,
+            Piece::Variable { name, member, is_blob } => {
                 let is_whole_response = member.path.is_empty() && matches!(scope[name], VariableType::Response(_));
                 *is_blob || is_whole_response || identity_calls::is_secret(member.name())
             }
         };
-        if parts.len() > 1 && parts.iter().any(may_be_secret) {
+        if pieces.len() > 1 && pieces.iter().any(may_be_secret) {
             return Err("a blob, a secret or a whole response cannot be part of a longer value".to_owned());
         }
-        let template = Self { parts, shape: target.shape, is_null: word == "null" };
+        let template = Self { pieces, shape: target.shape, is_null: word == "null" };
         // Report a constant of the wrong type before the run. The result is discarded, so the time does not matter.
         if let Some(text) = template.literal() {
             text_to_json(&text, template.shape, 0)?;
@@ -328,10 +328,10 @@ impl Template {
         if self.is_null {
             return None;
         }
-        let text = |part: &TemplatePart| {
-            if let TemplatePart::Text(text) = part { Some(text.clone()) } else { None }
+        let text = |piece: &Piece| {
+            if let Piece::Text(text) = piece { Some(text.clone()) } else { None }
         };
-        self.parts.iter().map(text).collect()
+        self.pieces.iter().map(text).collect()
     }
 
     /// Fails if the template is a constant that is not among the values of its enumeration type.
@@ -352,14 +352,14 @@ impl Template {
 
     /// Returns the member that the template refers to, if the template consists of exactly one variable.
     pub(super) fn member(&self) -> Option<&MemberPath> {
-        if let [TemplatePart::Variable { member, .. }] = &self.parts[..] { Some(member) } else { None }
+        if let [Piece::Variable { member, .. }] = &self.pieces[..] { Some(member) } else { None }
     }
 
     /// Returns the error of a saved call that the template needs, if that call did not succeed. In place of a whole
     /// response, the error includes its message.
     pub(super) fn saved_error(&self, variables: &Variables) -> Option<String> {
-        self.parts.iter().find_map(|part| {
-            let TemplatePart::Variable { name, member, .. } = part else {
+        self.pieces.iter().find_map(|piece| {
+            let Piece::Variable { name, member, .. } = piece else {
                 return None;
             };
             if !variables.get(name)?.is_null() {
@@ -391,21 +391,21 @@ impl Template {
         let kind = self.shape.map(|shape| &Model::get().shape(shape).kind);
         let is_single_variable = self.member().is_some();
         let mut text = String::new();
-        for part in &self.parts {
-            let (value, is_blob) = match part {
-                TemplatePart::Text(part) => (json!(part), false),
-                TemplatePart::Variable { name, member, is_blob } => (variable_value(name, member)?, *is_blob),
+        for piece in &self.pieces {
+            let (value, is_blob) = match piece {
+                Piece::Text(piece) => (json!(piece), false),
+                Piece::Variable { name, member, is_blob } => (variable_value(name, member)?, *is_blob),
             };
             // A template that is a single variable yields that variable's JSON value, unless the required type needs a
             // conversion. Any other template is concatenated as text, and converted at the end.
             match (is_single_variable, kind, value) {
                 (true, Some(ShapeKind::Text | ShapeKind::Blob), value @ Value::Number(_)) => text += &value.to_string(),
-                (true, Some(ShapeKind::Blob), Value::String(part)) if !is_blob => text += &part,
+                (true, Some(ShapeKind::Blob), Value::String(piece)) if !is_blob => text += &piece,
                 (true, Some(ShapeKind::List(_)), value @ Value::String(_)) => {
                     return Ok((json!([value]), None));
                 }
                 (true, _, value) => return Ok((value, None)),
-                (false, _, Value::String(part)) => text += &part,
+                (false, _, Value::String(piece)) => text += &piece,
                 (false, _, value) => text += &value.to_string(),
             }
         }
@@ -413,7 +413,7 @@ impl Template {
     }
 }
 
-impl TemplatePart {
+impl Piece {
     /// Parses a reference such as `key` or `key.Arn`, which is used in the value of the member `target`.
     fn parse_variable(reference: &str, target: &MemberPath, scope: &Scope) -> Result<Self, String> {
         let (name, path) = reference.split_once('.').map_or((reference, None), |(name, path)| (name, Some(path)));

@@ -80,7 +80,7 @@ impl UndoneChanges {
         }
     }
 
-    /// Describes the changes. The parts of a key are left out if they have shared the fate of the whole key.
+    /// Describes the changes. The attributes of a key are left out if they have shared the fate of the whole key.
     pub(super) fn losses(&self) -> Vec<Loss> {
         let follows_its_key = |subject: &Subject, change: &UndoneChange| {
             let whole = subject.key.and_then(|key| self.0.get(&key_subject(key)));
@@ -142,15 +142,18 @@ fn facts(state: &State) -> Facts {
 fn add_key_facts(facts: &mut Facts, state: &State, key: &Key) {
     let reference = key.reference();
     facts.insert(key_subject(reference), String::new());
-    let subject =
-        |kind, part: &str| Subject { kind, name: format!("{part} of key {}", key.id), ..key_subject(reference) };
+    let subject = |kind, attribute: &str| Subject {
+        kind,
+        name: format!("{attribute} of key {}", key.id),
+        ..key_subject(reference)
+    };
     for material in &key.materials {
         facts.insert(
             Subject { material: Some(material.id), ..subject(KEY_MATERIAL, "a material version") },
             String::new(),
         );
     }
-    let mut add = |kind, part: &str, value: String| facts.insert(subject(kind, part), value);
+    let mut add = |kind, attribute: &str, value: String| facts.insert(subject(kind, attribute), value);
 
     // The two transient states end by themselves.
     if !matches!(key.state, KeyState::Enabled | KeyState::Creating | KeyState::Updating) {

@@ -68,7 +68,7 @@ fn prepare(args: &LabSweep, sweep: &mut Sweep) -> Result<Vec<CellRuns>, Failure>
             keep: None,
             power_loss: None,
             program_limit: None,
-            command: args.command.clone(),
+            program: args.command.clone(),
         })?;
         deployment::check(&runs.scenario.topology.deployment())?;
         cell.replay = runs.replay_command();
