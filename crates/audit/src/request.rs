@@ -9,13 +9,13 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use keyrum_runtime::BoxFuture;
-use keyrum_server::ApiError;
-use keyrum_server::audit::{AuditedCall, CallResult};
+use keyrum_server::audit::AuditedCall;
 use keyrum_server::http::{IncomingRequest, RequestFacts};
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json;
 use keyrum_server::protocol::json::{ObjectWriter, Value};
 use keyrum_server::protocol::model::OperationModel;
+use keyrum_server::{ApiError, CallOutcome};
 use keyrum_service::{AuditTraceData, RequestContext};
 use keyrum_state::AuditDetails;
 use keyrum_types::{AccountId, Operation, key_arn};
@@ -135,13 +135,11 @@ pub(crate) struct PendingRecord<'a> {
     metadata: RequestMetadata<'a>,
     /// The `requestParameters` JSON object without its closing brace. Empty means null.
     parameters: Vec<u8>,
-    /// Whether the request passed validation against the service model.
-    is_validated: bool,
 }
 
 impl<'a> PendingRecord<'a> {
     pub(crate) fn new(audit: &'a Audit, operation: &'a OperationModel, request: &'a IncomingRequest) -> Self {
-        Self { audit, operation, metadata: RequestMetadata::of(request), parameters: Vec::new(), is_validated: false }
+        Self { audit, operation, metadata: RequestMetadata::of(request), parameters: Vec::new() }
     }
 }
 
@@ -149,7 +147,6 @@ impl AuditedCall for PendingRecord<'_> {
     /// Captures the parameters of a request that has passed validation. For a write, also attaches the audit details to
     /// the caller, so that they reach the log entry.
     fn validated(&mut self, input: &Fields<'_>, context: &mut RequestContext) {
-        self.is_validated = true;
         self.parameters = parameters::unclosed_object(self.operation, input);
         context.trace = keyrum_service::AuditTrace::enabled();
 
@@ -178,29 +175,33 @@ impl AuditedCall for PendingRecord<'_> {
         context.caller.details.audit = Some(audit);
     }
 
-    fn end<'a>(&'a mut self, context: &'a RequestContext, result: CallResult) -> BoxFuture<'a, CallResult> {
-        Box::pin(self.record(context, result))
+    fn end<'a>(
+        &'a mut self,
+        context: &'a RequestContext,
+        outcome: &'a CallOutcome,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(self.record(context, outcome))
     }
 }
 
 impl PendingRecord<'_> {
     /// Writes the request's record. If the request is a write that was committed to the log, the record comes from the
     /// event history instead, and this function waits for it if records are required.
-    async fn record(&mut self, context: &RequestContext, result: CallResult) -> CallResult {
+    async fn record(&mut self, context: &RequestContext, outcome: &CallOutcome) -> Result<(), ApiError> {
         let trace_data = context.trace.take();
         if !self.operation.id.is_read_only()
-            && result.is_ok()
+            && outcome.result.is_ok()
             && let Some(index) = trace_data.log_index
         {
             self.audit.wait_until_recorded(index).await?;
-            return result;
+            return Ok(());
         }
         let trail = &self.audit.0.trail;
-        let lines = trail.prepare(|lines| self.write(lines, context, &trace_data, &result));
+        let lines = trail.prepare(|lines| self.write(lines, context, &trace_data, outcome));
         match trail.submit(lines).await {
-            Ok(()) => result,
+            Ok(()) => Ok(()),
             // An error response need not be withheld, and it may have to report that the outcome is unknown.
-            Err(_) if result.is_err() => result,
+            Err(_) if outcome.result.is_err() => Ok(()),
             Err(write_error) if self.operation.id.is_read_only() => Err(response_withheld_error(write_error)),
             Err(write_error) => Err(executed_unrecorded_error(write_error)),
         }
@@ -213,8 +214,9 @@ impl PendingRecord<'_> {
         lines: &mut Vec<u8>,
         context: &RequestContext,
         trace_data: &AuditTraceData,
-        result: &Result<Vec<u8>, ApiError>,
+        outcome: &CallOutcome,
     ) {
+        let result = &outcome.result;
         let region = self.audit.region();
         let account = context.caller.account;
         let resources = self.resources(context, trace_data, result);
@@ -237,14 +239,7 @@ impl PendingRecord<'_> {
             at: self.audit.0.service.group().shifted_now(),
             actor: Actor::Caller(identity(context)),
             source: self.metadata.request_source(&source),
-            error: result.as_ref().err().map(|error| {
-                if self.is_validated {
-                    (error_code(error), &*error.message)
-                } else {
-                    // The message would repeat unvalidated input.
-                    (error_code(error), "")
-                }
-            }),
+            error: outcome.error().map(|error| (error_code(error), outcome.shareable_message())),
             parameters: &parameters,
             response: &response,
             additional_event_data: &additional,

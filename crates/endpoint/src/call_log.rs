@@ -26,11 +26,11 @@ use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use keyrum_runtime::lock;
-use keyrum_server::decision::{CallDecision, DECISION_HEADER, truncate};
+use keyrum_server::decision::{CallDecision, CallFacts, truncate};
 use keyrum_server::explain::rerun::{SavedCaller, members_to_keep};
 use keyrum_server::http::{Breakage, REQUEST_ID, RequestUid, json_body_of};
 use keyrum_server::protocol::json;
-use keyrum_server::protocol::json::Value;
+use keyrum_server::protocol::json::{Members, Value};
 use keyrum_server::{ApiAction, ApiRequest, ApiService};
 use keyrum_types::{Region, escape_for_terminal};
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ use rerun_inputs::{FailedRequests, OutputParameters};
 /// The memory limit for all logged calls, in bytes. About 70,000 typical calls fit.
 const BYTES_MAX: usize = 18 << 20;
 
-/// The memory limit for the nodes' decisions, in bytes. An allowed call needs about 150, and a denied one 1,000.
+/// The memory limit for the nodes' decisions, in bytes. An allowed call needs about 150, and a denied one 2,000.
 const DECISION_BYTES_MAX: usize = 64 << 20;
 
 /// The maximum length of a logged key name or access key ID, in bytes. Longer ones are invalid.
@@ -87,7 +87,8 @@ pub struct LoggedCall {
     pub truncated: bool,
     /// The access key ID that signed it.
     pub access_key: Option<String>,
-    /// The role's ARN, if the caller is a session of a role that does not exist. No identity policy limits it.
+    /// The role's ARN, if a node has found the caller to be a session of a role that does not exist. No identity policy
+    /// limits it.
     #[serde(default)]
     pub undeclared_role: Option<String>,
     /// The HTTP status. `None` while the call is in flight, and if no response was sent.
@@ -122,6 +123,31 @@ impl LoggedCall {
         let region = self.region.as_ref().map_or("an unknown Region", Region::as_str);
         format!("{} in {region} (call {})", self.operation, self.number)
     }
+}
+
+/// Identifies a call in progress to the log.
+#[derive(Clone, Copy)]
+pub struct Ticket {
+    /// The call's position since the endpoint started. Unlike its number, this stays unique across resets.
+    position: u64,
+    /// The call's number.
+    pub(crate) number: u64,
+    /// The request's hash, if the call may repeat a failure that was open when it began.
+    fingerprint: Option<Fingerprint>,
+}
+
+impl Ticket {
+    fn fingerprint(self, request: &ApiRequest<'_>) -> Fingerprint {
+        self.fingerprint.unwrap_or_else(|| Fingerprint::of(request, &request.members().unwrap_or_default()))
+    }
+}
+
+/// A call that the log has just added.
+pub struct BegunCall<'r> {
+    /// The ticket for [`CallLog::end`].
+    pub ticket: Ticket,
+    /// The body, if it is well-formed. The log has read it, and passes it on so that it is parsed only once.
+    pub(crate) members: Option<Members<'r>>,
 }
 
 /// The call log of one endpoint.
@@ -165,31 +191,25 @@ struct RetainedCall {
     parameters: Option<Box<OutputParameters>>,
     /// The size of `call`.
     bytes: usize,
-    /// The decision as the node sent it, or nothing. Most calls are never listed, so it is decoded only then.
-    decision: Box<[u8]>,
+    /// What the node found out. Most calls are never listed, so it becomes `call.decision` only then.
+    facts: Option<Arc<CallFacts>>,
     /// While a fault withholds the response: whether the client has closed its connection.
     has_hung_up: Option<Arc<AtomicBool>>,
 }
 
 impl RetainedCall {
-    /// Copies a node's decision and request ID. The headers share their buffer with the response's plaintext.
-    fn set_decision(&mut self, response: &Response<Full<Bytes>>) {
-        if let Some(decision) = response.headers().get(&DECISION_HEADER) {
-            self.decision = decision.as_bytes().into();
+    /// Keeps a node's facts, and copies its request ID. The headers share their buffer with the response's plaintext.
+    fn set_execution(&mut self, response: &Response<Full<Bytes>>, facts: Option<Arc<CallFacts>>) {
+        if facts.is_some() {
+            self.facts = facts;
         }
         if let Some(id) = response.headers().get(REQUEST_ID) {
             self.node_request_id = id.as_bytes().try_into().ok();
         }
     }
 
-    /// Takes `undeclared_role` from the session token if no node has reported on the call, because that field is older
-    /// than the decision and is documented for every call.
-    fn set_claimed_role(&mut self, request: &ApiRequest<'_>) {
-        if self.decision.is_empty() && self.call.undeclared_role.is_none() {
-            let role = request.claim().and_then(|claim| claim.undeclared_role());
-            self.call.undeclared_role = role.filter(|arn| arn.len() <= NAME_BYTES_MAX);
-            self.bytes += self.call.undeclared_role.as_ref().map_or(0, String::len);
-        }
+    fn facts_bytes(&self) -> usize {
+        self.facts.as_deref().map_or(0, CallFacts::size)
     }
 
     /// Notes whether the client has waited until now for a withheld response.
@@ -200,36 +220,36 @@ impl RetainedCall {
         }
     }
 
-    fn decode(mut self) -> LoggedCall {
+    fn into_listed(mut self) -> LoggedCall {
         self.end_silence();
         let request_id = self.node_request_id.unwrap_or_else(|| self.request_id.text());
         self.call.request_id = String::from_utf8_lossy(&request_id).into();
 
-        if let Some(mut decision) = CallDecision::decode(&self.decision) {
-            decision.failure = None;
+        if let (Some(facts), Some(region)) = (&self.facts, &self.call.region) {
+            let decision = facts.to_decision(region).with_summary();
             self.call.undeclared_role.clone_from(&decision.undeclared_role);
-            self.call.decision = Some(Box::new(decision.with_summary()));
+            self.call.decision = Some(Box::new(decision));
         }
         self.call
     }
 }
 
 impl CallLog {
-    /// Logs the start of a call, and returns a ticket for [`Self::end`]. A ticket is the call's position since the
-    /// endpoint started, so unlike the call's number it stays unique across resets.
-    /// Returns `None` for STS and IAM, whose calls are not logged.
-    pub fn begin(&self, request: &ApiRequest<'_>, region: Option<&Region>) -> Option<u64> {
+    /// Logs the start of a call. Returns `None` for STS and IAM, whose calls are not logged.
+    pub fn begin<'r>(&self, request: &ApiRequest<'r>, region: Option<&Region>) -> Option<BegunCall<'r>> {
         if request.origin.is_none() {
             self.observe_client(request);
         }
         let action = Self::logged_action(request)?;
         let claim = request.claim();
 
-        let members = request.members().unwrap_or_default();
+        let parsed = request.members().ok();
+        let no_members = Members::new();
+        let members = parsed.as_ref().unwrap_or(&no_members);
         let within_limit = |text: &str| (text.len() <= NAME_BYTES_MAX).then(|| text.to_owned());
-        let key = KEY_MEMBERS.iter().find_map(|member| as_text(json::find(&members, member)?));
+        let key = KEY_MEMBERS.iter().find_map(|member| as_text(json::find(members, member)?));
         let context =
-            ["EncryptionContext", "SourceEncryptionContext"].iter().find_map(|member| json::find(&members, member));
+            ["EncryptionContext", "SourceEncryptionContext"].iter().find_map(|member| json::find(members, member));
 
         // `push` assigns the number.
         let call = LoggedCall {
@@ -237,12 +257,16 @@ impl CallLog {
             region: region.cloned(),
             key: key.and_then(within_limit),
             encryption_context: context.and_then(string_map),
-            message_type: call_details::message_type(action, &members),
-            has_marker: call_details::has_marker(&members),
+            message_type: call_details::message_type(action, members),
+            has_marker: call_details::has_marker(members),
             access_key: claim.and_then(|claim| within_limit(claim.access_key())),
             ..LoggedCall::default()
         };
-        Some(self.push(call, request.http.id, OutputParameters::of(action, &members)))
+        let (mut ticket, has_open_failures) = self.push(call, request.http.id, OutputParameters::of(action, members));
+        if has_open_failures {
+            ticket.fingerprint = Some(Fingerprint::of(request, members));
+        }
+        Some(BegunCall { ticket, members: parsed })
     }
 
     /// Returns a request's action, if the log has the calls of its service.
@@ -262,8 +286,14 @@ impl CallLog {
         }
     }
 
-    /// Numbers and appends a call, drops the oldest calls beyond the limits, and returns the call's ticket.
-    fn push(&self, mut call: LoggedCall, request_id: RequestUid, parameters: Option<Box<OutputParameters>>) -> u64 {
+    /// Numbers and appends a call, drops the oldest calls beyond the limits, and returns the call's ticket and whether
+    /// an earlier failure is still open.
+    fn push(
+        &self,
+        mut call: LoggedCall,
+        request_id: RequestUid,
+        parameters: Option<Box<OutputParameters>>,
+    ) -> (Ticket, bool) {
         let context = call.encryption_context.iter().flatten();
         let texts = context.flat_map(|(name, value)| [name, value]);
         let texts = texts.chain(&call.key).chain(&call.access_key);
@@ -280,21 +310,28 @@ impl CallLog {
             node_request_id: None,
             parameters,
             bytes,
-            decision: Box::default(),
+            facts: None,
             has_hung_up: None,
         });
         while (log.bytes > BYTES_MAX || log.decision_bytes > DECISION_BYTES_MAX)
             && let Some(oldest) = log.retained.pop_front()
         {
             log.bytes -= oldest.bytes;
-            log.decision_bytes -= oldest.decision.len();
+            log.decision_bytes -= oldest.facts_bytes();
             *log.dropped.entry((oldest.call.operation, oldest.call.region)).or_default() += 1;
         }
-        log.total
+        let ticket = Ticket { position: log.total, number: log.total - log.before_reset, fingerprint: None };
+        (ticket, !log.open_failures.is_empty())
     }
 
-    /// Logs the response to a call, unless its client has left.
-    pub fn end(&self, ticket: u64, request: &ApiRequest<'_>, response: &Response<Full<Bytes>>) {
+    /// Logs what the node found out about a call, and the response that the client gets unless it has left.
+    pub fn end(
+        &self,
+        ticket: Ticket,
+        request: &ApiRequest<'_>,
+        response: &Response<Full<Bytes>>,
+        facts: Option<Arc<CallFacts>>,
+    ) {
         let is_sent = response.extensions().get() != Some(&Breakage::Reset);
         let injected = response.extensions().get::<Injected>();
         let fault = injected.map(|injected| injected.fault);
@@ -309,7 +346,7 @@ impl CallLog {
         }
 
         if request.http.has_hung_up.load(Ordering::Relaxed) {
-            self.edit(ticket, |retained| retained.set_decision(response));
+            self.set_execution(ticket, response, facts);
             self.release_client(ticket, request);
             return;
         }
@@ -320,9 +357,8 @@ impl CallLog {
             self.close_failures(ticket, request);
         }
 
-        self.edit(ticket, |retained| {
-            retained.set_decision(response);
-            retained.set_claimed_role(request);
+        self.edit(ticket.position, |retained| {
+            retained.set_execution(response, facts);
             retained.bytes += message.as_ref().map_or(0, String::len);
             let call = &mut retained.call;
             call.status = is_sent.then(|| response.status().as_u16());
@@ -332,20 +368,20 @@ impl CallLog {
     }
 
     /// Remembers a failed call until its request succeeds.
-    fn open_failure(&self, ticket: u64, request: &ApiRequest<'_>) {
-        let fingerprint = Fingerprint::of(request);
+    fn open_failure(&self, ticket: Ticket, request: &ApiRequest<'_>) {
+        let fingerprint = ticket.fingerprint(request);
         let log = &mut *lock(&self.0);
-        let oldest_ticket = log.total + 1 - log.retained.len() as u64;
-        log.open_failures.add(fingerprint, ticket, oldest_ticket..=log.total);
+        let oldest = log.total + 1 - log.retained.len() as u64;
+        log.open_failures.add(fingerprint, ticket.position, oldest..=log.total);
     }
 
     /// Marks the earlier failed calls that a successful one has repeated.
-    fn close_failures(&self, ticket: u64, request: &ApiRequest<'_>) {
+    fn close_failures(&self, ticket: Ticket, request: &ApiRequest<'_>) {
         if lock(&self.0).open_failures.is_empty() {
             return;
         }
-        let fingerprint = Fingerprint::of(request);
-        let repeated = lock(&self.0).open_failures.take_before(fingerprint, ticket);
+        let fingerprint = ticket.fingerprint(request);
+        let repeated = lock(&self.0).open_failures.take_before(fingerprint, ticket.position);
         for earlier in repeated {
             self.edit(earlier, |retained| retained.call.succeeded_later = true);
         }
@@ -354,58 +390,66 @@ impl CallLog {
     /// Returns the request ID of the newest call.
     pub fn last_request_id(&self) -> Option<Box<str>> {
         let newest = lock(&self.0).retained.back().cloned();
-        newest.map(|retained| retained.decode().request_id)
+        newest.map(|retained| retained.into_listed().request_id)
     }
 
     /// Logs the fault that withholds the response to a call.
-    pub fn set_fault(&self, ticket: u64, request: &ApiRequest<'_>, fault: u64) {
+    pub fn set_fault(&self, ticket: Ticket, request: &ApiRequest<'_>, fault: u64) {
         self.open_failure(ticket, request);
-        self.edit(ticket, |retained| {
-            retained.call.fault = Some(fault);
-            retained.set_claimed_role(request);
-        });
+        self.edit(ticket.position, |retained| retained.call.fault = Some(fault));
     }
 
     /// Logs the caller of a call that a fault fails before any node executes it.
-    pub(crate) fn set_caller(&self, ticket: u64, request: &ApiRequest<'_>, caller: SavedCaller) {
+    pub(crate) fn set_caller(&self, ticket: Ticket, request: &ApiRequest<'_>, caller: SavedCaller) {
         self.keep_request(ticket, request, Some(caller));
     }
 
     /// Keeps the request of a failed call for reruns.
-    fn keep_request(&self, ticket: u64, request: &ApiRequest<'_>, caller: Option<SavedCaller>) {
+    fn keep_request(&self, ticket: Ticket, request: &ApiRequest<'_>, caller: Option<SavedCaller>) {
         let Some(members) = members_to_keep(request) else { return };
         let mut log = lock(&self.0);
-        if ticket > log.before_reset {
-            let number = ticket - log.before_reset;
-            log.failed_requests.add(FailedRequest { number, members, index: None, caller });
+        if ticket.position > log.before_reset {
+            log.failed_requests.add(FailedRequest { number: ticket.number, members, index: None, caller });
         }
     }
 
     /// Logs that the call's client begins to wait for a response that a fault withholds.
-    pub(crate) fn begin_silence(&self, ticket: u64, request: &ApiRequest<'_>) {
-        self.edit(ticket, |retained| retained.has_hung_up = Some(request.http.has_hung_up.clone()));
+    pub(crate) fn begin_silence(&self, ticket: Ticket, request: &ApiRequest<'_>) {
+        self.edit(ticket.position, |retained| retained.has_hung_up = Some(request.http.has_hung_up.clone()));
     }
 
     /// Logs that no fault withholds the call's response any longer.
-    pub(crate) fn end_silence(&self, ticket: u64) {
-        self.edit(ticket, RetainedCall::end_silence);
+    pub(crate) fn end_silence(&self, ticket: Ticket) {
+        self.edit(ticket.position, RetainedCall::end_silence);
     }
 
     /// Logs that the call is over for the endpoint. If a fault still withholds its response, its client has left.
-    pub(crate) fn release_client(&self, ticket: u64, request: &ApiRequest<'_>) {
+    pub(crate) fn release_client(&self, ticket: Ticket, request: &ApiRequest<'_>) {
         let has_left = request.http.has_hung_up.load(Ordering::Relaxed);
         if has_left {
             self.open_failure(ticket, request);
         }
-        self.edit(ticket, |retained| {
+        self.edit(ticket.position, |retained| {
             retained.has_hung_up = None;
             retained.call.client_gave_up = has_left;
         });
     }
 
-    /// Logs the decision in a response that a fault may still withhold.
-    pub(crate) fn set_decision(&self, ticket: u64, response: &Response<Full<Bytes>>) {
-        self.edit(ticket, |retained| retained.set_decision(response));
+    /// Logs that a node has executed a call, whose response the client may never get.
+    pub(crate) fn set_execution(
+        &self,
+        ticket: Ticket,
+        response: &Response<Full<Bytes>>,
+        facts: Option<Arc<CallFacts>>,
+    ) {
+        self.edit(ticket.position, |retained| retained.set_execution(response, facts));
+    }
+
+    /// Returns the principal of a call that a node has executed.
+    pub(crate) fn principal_of(&self, ticket: Ticket) -> Option<String> {
+        let log = lock(&self.0);
+        let retained = log.call_numbered(ticket.position.checked_sub(log.before_reset)?)?;
+        Some(retained.facts.as_ref()?.principal.clone())
     }
 
     /// Logs that a fault has failed a request to a service whose calls are not logged.
@@ -458,15 +502,15 @@ impl CallLog {
         lock(&self.0).generation
     }
 
-    fn edit(&self, ticket: u64, change: impl FnOnce(&mut RetainedCall)) {
+    fn edit(&self, position: u64, change: impl FnOnce(&mut RetainedCall)) {
         let log = &mut *lock(&self.0);
         // A reset may have removed the call.
-        let from_end = usize::try_from(log.total - ticket).unwrap_or(usize::MAX);
+        let from_end = usize::try_from(log.total - position).unwrap_or(usize::MAX);
         if let Some(retained) = log.retained.iter_mut().nth_back(from_end) {
-            let before = (retained.bytes, retained.decision.len());
+            let before = (retained.bytes, retained.facts_bytes());
             change(retained);
             log.bytes = log.bytes - before.0 + retained.bytes;
-            log.decision_bytes = log.decision_bytes - before.1 + retained.decision.len();
+            log.decision_bytes = log.decision_bytes - before.1 + retained.facts_bytes();
         }
     }
 
@@ -556,7 +600,7 @@ mod tests {
         let push = |operation: &'static str| {
             let call =
                 LoggedCall { operation: operation.into(), key: Some("k".repeat(1 << 20)), ..LoggedCall::default() };
-            log.push(call, RequestUid::default(), None)
+            log.push(call, RequestUid::default(), None).0
         };
         let retained_and_dropped = |operation: &str| {
             let operation = Some(operation.to_owned());
@@ -573,7 +617,7 @@ mod tests {
         // After a reset, the old ticket does not refer to the new call.
         log.clear();
         push("Sign");
-        log.edit(ticket, |retained| retained.call.status = Some(200));
+        log.edit(ticket.position, |retained| retained.call.status = Some(200));
         let after = log.list(&CallFilter::default());
         assert_eq!((after.calls[0].number, after.calls[0].status, after.dropped), (1, None, 0));
     }

@@ -12,7 +12,6 @@ use keyrum_runtime::BoxFuture;
 use keyrum_server::http::{EventStream, IncomingRequest};
 use keyrum_server::metrics::RequestMetrics;
 use keyrum_server::paths::{is_console_path, is_navigation_to_root};
-use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::{ApiAction, ApiRequest, RequestFeed};
 use keyrum_types::Operation;
 
@@ -57,14 +56,17 @@ pub(crate) fn meets_api_faults(request: &ApiRequest<'_>) -> bool {
     matches!(request.action, Some(ApiAction::Kms(Operation::Encrypt | Operation::Decrypt)))
 }
 
-/// Returns whether a request is one of the reads that keep the page current, which the request feed omits.
-pub(crate) fn is_page_read(operation: &OperationModel, parts: &Parts) -> bool {
-    let mut prefixes = ["Describe", "GetKey", "List"].into_iter();
-    prefixes.any(|prefix| operation.name.starts_with(prefix)) && parts.headers.contains_key(CONSOLE_TOKEN_HEADER)
+/// Returns whether the Calls page lists a request. It has the KMS calls, except for the reads that keep the page current.
+pub(crate) fn is_listed(request: &ApiRequest<'_>) -> bool {
+    let Some(operation) = request.kms_operation() else {
+        return false;
+    };
+    let is_lookup = ["Describe", "GetKey", "List"].into_iter().any(|prefix| operation.name.starts_with(prefix));
+    !(is_lookup && request.http.parts.headers.contains_key(CONSOLE_TOKEN_HEADER))
 }
 
 /// Rewrites the page's API request for a node, which has no console. Signatures cover the path `/`. The token's header
-/// loses its secret, and remains for [`is_page_read`].
+/// loses its secret, and remains for [`is_listed`].
 pub(crate) fn rewrite_for_node(parts: &mut Parts) {
     parts.uri = Uri::from_static("/");
     let no_token = HeaderValue::from_static("forwarded");

@@ -7,16 +7,30 @@ use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
+use keyrum_server::decision::CallFacts;
 use keyrum_server::http::{IncomingRequest, error_response};
 use keyrum_server::{ApiRequest, RequestFeed, RequestMetrics};
 use keyrum_types::Region;
 
 use crate::api_faults::{ApiFaults, KeyAndCallerNames};
-use crate::console::ConsoleHandler;
+use crate::call_log::BegunCall;
+use crate::console::{self, ConsoleHandler};
 use crate::forward::services::protocol::QuietRoute;
 use crate::hooks::{HookResponse, not_served_on_this_port};
 
 pub(crate) type HttpResponse = Response<Full<Bytes>>;
+
+/// The response to an API request, and what the node found out about a KMS call.
+pub(crate) struct Reply {
+    pub(crate) response: HttpResponse,
+    pub(crate) facts: Option<Arc<CallFacts>>,
+}
+
+impl From<HttpResponse> for Reply {
+    fn from(response: HttpResponse) -> Self {
+        Self { response, facts: None }
+    }
+}
 
 /// Where an endpoint counts and lists its requests.
 #[derive(Default)]
@@ -24,14 +38,27 @@ pub(crate) struct Monitors {
     pub(crate) metrics: Arc<RequestMetrics>,
     /// The recent requests, which operators can watch.
     pub(crate) feed: Option<RequestFeed>,
-    /// Whether the endpoint has a call log, for which each response to a KMS call must have the node's decision.
+    /// Whether the endpoint has a call log, for which a node in another process must send its decision.
     pub(crate) logs_calls: bool,
+}
+
+impl Monitors {
+    /// Returns the feed, if it lists this request.
+    pub(crate) fn feed_for(&self, request: &ApiRequest<'_>) -> Option<&RequestFeed> {
+        let feed = self.feed.as_ref()?;
+        if feed.is_recording(request.http.received_at) && console::is_listed(request) { Some(feed) } else { None }
+    }
 }
 
 /// Takes requests to the nodes. Choosing a node and failing over are the executor's own concerns.
 pub(crate) trait Executor: Send + Sync + 'static {
-    /// Executes a request, and adds it to the monitors.
-    fn execute(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> impl Future<Output = HttpResponse> + Send;
+    /// Executes a request, and adds it to the monitors. `logged` is set if the call log has the request.
+    fn execute<'r>(
+        &self,
+        request: &ApiRequest<'r>,
+        logged: Option<BegunCall<'r>>,
+        monitors: &Monitors,
+    ) -> impl Future<Output = Reply> + Send;
 
     /// Returns the Region that would serve a request, if the cluster has it.
     fn region(&self, request: &ApiRequest<'_>) -> impl Future<Output = Option<Region>> + Send;
@@ -44,9 +71,6 @@ pub(crate) trait Executor: Send + Sync + 'static {
 
     /// Returns the readiness of a listener without hooks, or `None` if it has none to report.
     fn readiness(&self) -> impl Future<Output = Option<HookResponse>> + Send;
-
-    /// Returns whether the sender of a logged call gets the node's decision too.
-    fn shares_decision(&self, request: &ApiRequest<'_>) -> bool;
 
     /// Returns the console's feed that this executor fills.
     fn console_feed(console: &dyn ConsoleHandler) -> RequestFeed;

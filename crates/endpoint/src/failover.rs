@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::pin::pin;
 use std::time::Duration;
 
-use keyrum_server::ApiError;
+use keyrum_server::{ApiError, CallOutcome};
 use tokio::time::{Instant, sleep};
 
 use crate::local_regions::{ChosenNode, LocalRegions};
@@ -16,6 +16,24 @@ use crate::proxy::ProxyTimeouts;
 
 /// How often a waiting read checks for a better node.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The end of an attempt.
+pub(crate) trait AttemptResult {
+    /// Returns whether it is an error that another node may not have.
+    fn is_server_error(&self) -> bool;
+}
+
+impl<T> AttemptResult for Result<T, ApiError> {
+    fn is_server_error(&self) -> bool {
+        matches!(self, Err(error) if error.status >= 500)
+    }
+}
+
+impl AttemptResult for CallOutcome {
+    fn is_server_error(&self) -> bool {
+        self.result.is_server_error()
+    }
+}
 
 /// One attempt to serve a request.
 pub(crate) struct Attempt {
@@ -37,15 +55,15 @@ impl Attempt {
 
     /// Returns the deadline of this attempt, if earlier attempts have used up some of the time.
     pub(crate) fn shortened_deadline(&self) -> Option<Instant> {
-        self.deadline.filter(|_| !self.is_first)
+        if self.is_first { None } else { self.deadline }
     }
 
     /// Runs this attempt's work. Returns its result, or the next attempt if another node must take over.
-    pub(crate) async fn run<T>(
+    pub(crate) async fn run<T: AttemptResult>(
         &self,
         regions: &LocalRegions,
-        work: impl Future<Output = Result<T, ApiError>>,
-    ) -> ControlFlow<Result<T, ApiError>, Self> {
+        work: impl Future<Output = T>,
+    ) -> ControlFlow<T, Self> {
         let mut work = pin!(work);
         let Some(deadline) = self.deadline else {
             return ControlFlow::Break(work.await);
@@ -60,8 +78,7 @@ impl Attempt {
             };
 
             // Look for another node while the work is still pending, and after a server error.
-            let has_final_result =
-                result.as_ref().is_some_and(|result| !matches!(result, Err(error) if error.status >= 500));
+            let has_final_result = result.as_ref().is_some_and(|result| !result.is_server_error());
             if !has_final_result
                 && Instant::now() + CHECK_INTERVAL < deadline
                 && let Some(chosen) = regions.replacement(&self.chosen)

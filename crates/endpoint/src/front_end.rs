@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use keyrum_runtime::BoxFuture;
 use keyrum_server::ApiRequest;
-use keyrum_server::decision::DECISION_HEADER;
 use keyrum_server::http::{EventStream, IncomingRequest, error_response};
 use keyrum_server::metrics::{self, RequestTimer};
 use keyrum_server::paths::LOCALSTACK_RESET;
@@ -94,27 +93,27 @@ impl<B: Executor> FrontEnd<B> {
             let executor = &self.executor;
             let monitors = &self.monitors;
 
-            let console = self.console.as_ref().filter(|_| console::is_for_console(&http.parts));
-            let route = match console {
-                Some(console) => match console.handle(&http).await {
+            let is_for_console = self.console.is_some() && console::is_for_console(&http.parts);
+            let route = match &self.console {
+                Some(console) if is_for_console => match console.handle(&http).await {
                     ConsoleOutcome::Response(response) => return response,
                     ConsoleOutcome::ApiRequest => {
                         B::prepare_console_request(&mut http.parts);
                         Route::from_api_request(&http.parts)
                     }
                 },
-                None => Route::from_request(&http.parts),
+                _ => Route::from_request(&http.parts),
             };
 
             if let Some(faults) = &self.api_faults
-                && console.is_none()
+                && !is_for_console
                 && matches!(route, Ok(Route::Rpc(..) | Route::Query) | Err(_))
             {
                 faults.count_request();
             }
 
             // The rare routes are boxed, because they would enlarge the future of every request.
-            let mut request = match route {
+            let request = match route {
                 Ok(Route::Rpc(action, protocol)) => ApiRequest::rpc(&http, action, protocol),
                 Ok(Route::Query) => ApiRequest::query(&http),
                 Ok(Route::Metrics) => {
@@ -134,18 +133,15 @@ impl<B: Executor> FrontEnd<B> {
                 }
             };
 
-            if monitors.logs_calls {
-                request.parse_body();
+            match &self.api_faults {
+                Some(faults) if !is_for_console || console::meets_api_faults(&request) => {
+                    faults.intercept(&request, executor, monitors).await
+                }
+                Some(faults) if console::is_listed(&request) => {
+                    Box::pin(faults.log_without_faults(&request, executor, monitors)).await
+                }
+                _ => executor.execute(&request, None, monitors).await.response,
             }
-            let meets_faults = console.is_none() || console::meets_api_faults(&request);
-            let mut response = match self.api_faults.as_ref().filter(|_| meets_faults) {
-                Some(faults) => faults.intercept(&request, executor, monitors).await,
-                None => executor.execute(&request, monitors).await,
-            };
-            if monitors.logs_calls && !executor.shares_decision(&request) {
-                response.headers_mut().remove(&DECISION_HEADER);
-            }
-            response
         })
     }
 

@@ -29,8 +29,9 @@ use keyrum_server::{ApiAction, ApiError, ApiRequest, ApiService, RequestFeed};
 use keyrum_types::{AccountId, Region};
 
 use crate::api_faults::{ApiFaults, KeyAndCallerNames};
+use crate::call_log::BegunCall;
 use crate::console::ConsoleHandler;
-use crate::executor::{Executor, HttpResponse, Monitors};
+use crate::executor::{Executor, HttpResponse, Monitors, Reply};
 use crate::forward::Upstream;
 use crate::forward::services::protocol::QuietRoute;
 use crate::front_end::FrontEnd;
@@ -122,16 +123,16 @@ impl Endpoint {
 
 impl LocalNodes {
     /// Executes a request of any API.
-    async fn respond(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
+    async fn respond<'r>(&self, request: &ApiRequest<'r>, logged: Option<BegunCall<'r>>, monitors: &Monitors) -> Reply {
         if let Some(step) = Step::of(request) {
-            return Box::pin(self.respond_to_tagging_step(step, request, monitors)).await;
+            return Box::pin(self.respond_to_tagging_step(step, request, monitors)).await.into();
         }
         if request.http.parts.headers.contains_key(RESOLVE_NAMES_HEADER) {
-            return Box::pin(self.respond_with_names(request)).await;
+            return Box::pin(self.respond_with_names(request)).await.into();
         }
-        match (request.service, request.action) {
+        let response = match (request.service, request.action) {
             (_, Some(ApiAction::Kms(operation))) => {
-                self.respond_to_kms(OperationModel::of(operation), request, monitors).await
+                return self.respond_to_kms(OperationModel::of(operation), request, logged, monitors).await;
             }
             (_, Some(ApiAction::Tagging(operation))) => {
                 Box::pin(self.respond_to_tagging(operation, request, monitors)).await
@@ -139,7 +140,8 @@ impl LocalNodes {
             (ApiService::Kms | ApiService::Tagging, _) => request.error_response(&ApiError::unknown_operation()),
             (ApiService::Sts, _) => Box::pin(self.respond_to_sts(request, &monitors.metrics)).await,
             (ApiService::Iam, _) => Box::pin(self.respond_to_iam(request, &monitors.metrics)).await,
-        }
+        };
+        response.into()
     }
 
     /// Responds to a proxy in another process, which needs the names of the key and caller to match its API faults.
@@ -165,7 +167,8 @@ impl LocalNodes {
         let Some(operation) = request.kms_operation() else {
             return Ok(KeyAndCallerNames::of_caller(&context.caller));
         };
-        let input = validate::check_request(operation, request, chosen.node.has_custom_tags())?;
+        let input =
+            validate::check_members(operation, request.members()?, request.protocol, chosen.node.has_custom_tags())?;
         Ok(KeyAndCallerNames::resolve(&*chosen.node, &context, &input))
     }
 
@@ -205,16 +208,16 @@ impl LocalNodes {
 }
 
 impl Executor for LocalNodes {
-    async fn execute(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
+    async fn execute<'r>(&self, request: &ApiRequest<'r>, logged: Option<BegunCall<'r>>, monitors: &Monitors) -> Reply {
         if !request.http.parts.headers.contains_key(DECLINE_HEADER) {
-            return self.respond(request, monitors).await;
+            return self.respond(request, logged, monitors).await;
         }
 
-        let (mut response, is_declined) = decline_if_behind(Box::pin(self.respond(request, monitors))).await;
-        if is_declined && response.status().is_server_error() {
-            response.headers_mut().insert(DECLINE_HEADER, HeaderValue::from_static("1"));
+        let (mut reply, is_declined) = decline_if_behind(Box::pin(self.respond(request, logged, monitors))).await;
+        if is_declined && reply.response.status().is_server_error() {
+            reply.response.headers_mut().insert(DECLINE_HEADER, HeaderValue::from_static("1"));
         }
-        response
+        reply
     }
 
     async fn region(&self, request: &ApiRequest<'_>) -> Option<Region> {
@@ -244,10 +247,6 @@ impl Executor for LocalNodes {
     async fn readiness(&self) -> Option<HookResponse> {
         let status = self.node_metrics.as_ref()?.own_status()?;
         Some(health::node_readiness(&status))
-    }
-
-    fn shares_decision(&self, request: &ApiRequest<'_>) -> bool {
-        self.asked_detail(request).is_some()
     }
 
     fn console_feed(console: &dyn ConsoleHandler) -> RequestFeed {

@@ -23,6 +23,9 @@ pub(crate) const TIME_LEFT_HEADER: HeaderName = HeaderName::from_static("x-keyru
 /// In a write, allows a follower that is behind to decline it. In the response, reports that it has, and changed nothing.
 pub(crate) const DECLINE_HEADER: HeaderName = HeaderName::from_static("x-keyrum-decline");
 
+/// The request header with a call's number in the proxy's call log, which the node's feed shows.
+pub(crate) const CALL_NUMBER_HEADER: HeaderName = HeaderName::from_static("x-keyrum-call");
+
 /// The W3C Trace Context header, which names the caller's parent span.
 pub(crate) const TRACEPARENT: &str = "traceparent";
 
@@ -83,6 +86,14 @@ pub(crate) fn time_left(headers: &HeaderMap) -> Result<Option<Duration>, ApiErro
     let message = "The header x-keyrum-time-left-ms must be a number of milliseconds.";
     let ms: u32 = ms.ok_or_else(|| ApiError::validation(message))?;
     Ok(Some(Duration::from_millis(ms.into())))
+}
+
+/// Returns the number that a test cluster's proxy has given a call.
+pub(crate) fn call_number(request: &IncomingRequest) -> Option<u64> {
+    if !request.client.is_logged_by_proxy {
+        return None;
+    }
+    request.parts.headers.get(CALL_NUMBER_HEADER)?.to_str().ok()?.parse().ok()
 }
 
 /// Returns the read mode that a value of the [`CONSISTENCY_HEADER`] selects, or `None` if it is invalid.

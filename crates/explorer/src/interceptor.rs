@@ -30,7 +30,7 @@ use keyrum_endpoint::route::classify;
 use keyrum_lab::same_work::{data_of, invocation_id};
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runtime::{BoxFuture, World, lock};
-use keyrum_server::decision::{ASKS_DECISION_HEADER, Detail};
+use keyrum_server::decision::{ASKS_DECISION_HEADER, CallFacts, Detail};
 use keyrum_server::http::client::exchange;
 use keyrum_server::http::{Breakage, Handler, IncomingRequest};
 use keyrum_server::{ApiAction, ApiRequest};
@@ -159,7 +159,7 @@ impl Interceptor {
         // Log the call before it runs. The `ticket` identifies its log entry, and is `None` for STS. The log normally
         // learns a call's fault from the response, but a call with the `silence` fault gets none.
         let region = observed.summary.region.parse().ok();
-        let ticket = self.effects.log.begin(request, region.as_ref());
+        let ticket = self.effects.log.begin(request, region.as_ref()).map(|call| call.ticket);
         if let (Some(ticket), Action::Inject(Fault::Silence)) = (ticket, action) {
             self.effects.log.set_fault(ticket, request, FAULT_NUMBER);
         }
@@ -180,7 +180,7 @@ impl Interceptor {
 
         // Record the outcome that the client receives.
         if let Some(ticket) = ticket {
-            self.effects.log.end(ticket, request, &response);
+            self.effects.log.end(ticket, request, &response, CallFacts::in_headers(response.headers()));
         }
         let mut error = request_error(&response, request.http.id);
         // If the connection of a service's call breaks, the service's client still gets an error with the call's ID.

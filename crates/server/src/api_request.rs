@@ -1,7 +1,6 @@
 //! Classifies a request once: its service, its action and its signature. Routing, injected faults, retries and the
 //! explorer all match on the result, so the compiler finds each of them when an action is added.
 
-use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 
@@ -164,8 +163,6 @@ pub struct ApiRequest<'r> {
     /// For the KMS request that writes one key of TagResources or UntagResources, that request.
     pub origin: Option<&'r ApiRequest<'r>>,
     claim: Result<Option<SignatureClaim<'r>>, ApiError>,
-    /// The result of [`Self::parse_body`].
-    members: Option<Members<'r>>,
 }
 
 impl<'r> ApiRequest<'r> {
@@ -178,7 +175,6 @@ impl<'r> ApiRequest<'r> {
             protocol,
             origin: None,
             claim: SignatureClaim::parse(&http.parts),
-            members: None,
         }
     }
 
@@ -187,22 +183,12 @@ impl<'r> ApiRequest<'r> {
         let claim = SignatureClaim::parse(&http.parts);
         let parsed = claim.as_ref().ok().and_then(Option::as_ref);
         let (service, action) = ApiService::of_query(&http.parts, &http.body, parsed);
-        Self { http, service, action, protocol: Protocol::Json, origin: None, claim, members: None }
+        Self { http, service, action, protocol: Protocol::Json, origin: None, claim }
     }
 
-    /// Parses a KMS request's body in advance, for a request whose [members](Self::members) are needed more than once.
-    pub fn parse_body(&mut self) {
-        if self.service == ApiService::Kms {
-            self.members = self.protocol.parse_object(&self.http.body).ok();
-        }
-    }
-
-    /// Returns the members of the body. Fails unless it is a JSON object, or a CBOR map.
-    pub fn members(&self) -> Result<Cow<'_, Members<'r>>, ApiError> {
-        match &self.members {
-            Some(members) => Ok(Cow::Borrowed(members)),
-            None => self.protocol.parse_object(&self.http.body).map(Cow::Owned),
-        }
+    /// Parses the body. Fails unless it is a JSON object, or a CBOR map.
+    pub fn members(&self) -> Result<Members<'r>, ApiError> {
+        self.protocol.parse_object(&self.http.body)
     }
 
     /// Returns the body as the JSON protocol spells it.

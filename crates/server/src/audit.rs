@@ -3,13 +3,11 @@
 use keyrum_runtime::BoxFuture;
 use keyrum_service::RequestContext;
 
+use crate::CallOutcome;
 use crate::http::IncomingRequest;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;
 use crate::protocol::model::OperationModel;
-
-/// The body of a successful response, or the error.
-pub type CallResult = Result<Vec<u8>, ApiError>;
 
 /// One node's audit trail.
 pub trait Auditor: Send + Sync + 'static {
@@ -40,8 +38,12 @@ pub trait AuditedCall: Send {
     /// Records the validated parameters, and adds them to `context`, so that a write's log entry includes them.
     fn validated(&mut self, input: &Fields<'_>, context: &mut RequestContext);
 
-    /// Records the result, and returns the result that the caller gets.
-    fn end<'a>(&'a mut self, context: &'a RequestContext, result: CallResult) -> BoxFuture<'a, CallResult>;
+    /// Records the outcome. Returns the error that must replace a successful response whose record is not written.
+    fn end<'a>(
+        &'a mut self,
+        context: &'a RequestContext,
+        outcome: &'a CallOutcome,
+    ) -> BoxFuture<'a, Result<(), ApiError>>;
 }
 
 /// A completed request of another service than KMS.

@@ -1,29 +1,26 @@
-//! What a node decided about one KMS call. The call log, the console and the lab's checkers all show or use this record,
-//! and none of them works it out from the request.
+//! What a node decided about one KMS call. The call log, the console and the lab's checkers all show or use this
+//! decision, and none of them works it out from the request.
 //!
-//! A record has no secrets, only names: of the caller, keys, policies and statements, and the values of conditions.
-//! `header` describes how it travels, and who may have it.
+//! A decision has no secrets, only names: of the caller, keys, policies and statements, and the values of conditions.
+//! Within a process it is a [`CallFacts`]. `header` describes how it reaches another process, and who may have it.
 
+mod facts;
 mod header;
 
-use keyrum_authz::VIA_SERVICE;
 use keyrum_consensus::ReadMode;
-use keyrum_service::{CallTrace, UsedView};
-use keyrum_state::{Caller, KeyRef};
-use keyrum_types::{KeyState, LogIndex, Region, escape_for_terminal, key_arn};
+use keyrum_types::{KeyState, LogIndex, escape_for_terminal};
 use serde::{Deserialize, Serialize};
 
 use crate::ApiRequest;
 use crate::explain::rerun::caller::SavedCaller;
 use crate::protocol::json::{self, Value};
-use crate::protocol::model::OperationModel;
-use crate::service_call::SOURCE_ARN;
+pub use facts::{CallFacts, RareFacts};
 pub use header::{ASKS_DECISION_HEADER, DECISION_HEADER, Detail};
 
 /// The request members that name a key, in order of precedence.
 const KEY_MEMBERS: [&str; 4] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasName"];
 
-/// The record of one call.
+/// The decision about one call, as it is listed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CallDecision {
@@ -60,7 +57,7 @@ pub struct CallDecision {
     pub material_version: Option<usize>,
     /// Why access was denied.
     pub denial: Option<Denial>,
-    /// The record as lines of text, so that every tool words it alike. Only the call log fills it.
+    /// The decision as lines of text, so that every tool words it alike. Only the call log fills it.
     pub summary: Vec<String>,
     /// What a rerun of a failed call needs. The call log never lists it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -110,77 +107,6 @@ pub struct Denial {
     /// The condition keys on which the denial depends, and that `--client-context` can set, unless it has set one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub client_keys: Vec<String>,
-}
-
-/// The keys and the view of an executed call.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct CallFacts {
-    /// The call's key. For ReEncrypt, the source key.
-    pub key: Option<KeyRef>,
-    pub(crate) destination_key: Option<KeyRef>,
-    view: Option<UsedView>,
-    transient_key: Option<(KeyRef, KeyState)>,
-    material_version: Option<usize>,
-    /// Whether a role URL has determined the caller.
-    pub role_from_url: bool,
-}
-
-impl CallFacts {
-    /// Collects the facts of an executed call. `resolve` parses a key ID or key ARN for the call's account.
-    pub fn new(
-        operation: &OperationModel,
-        request: &ApiRequest<'_>,
-        trace: &CallTrace,
-        resolve: impl FnOnce(&str) -> Option<KeyRef>,
-    ) -> Self {
-        let (view, mut key) = (trace.view(), trace.authorization.key);
-        if !operation.id.is_read_only() {
-            // A write that failed before its log entry has still named its key by ID, which means the same in every state.
-            let named = || resolve(&key_identifier(request).filter(|name| !name.contains("alias/"))?);
-            key = trace.written_key().or_else(named).or(key);
-        }
-        Self {
-            key,
-            destination_key: trace.authorization.destination_key,
-            view,
-            transient_key: trace.transient_key(),
-            material_version: trace.material_version(),
-            role_from_url: false,
-        }
-    }
-
-    pub(crate) fn read_mode(&self) -> Option<ReadMode> {
-        self.view.map(|view| match view {
-            UsedView::Read(mode) => mode,
-            UsedView::Lag => ReadMode::Eventual,
-        })
-    }
-
-    pub(crate) fn is_lagging(&self) -> bool {
-        self.view == Some(UsedView::Lag)
-    }
-
-    fn decision(&self, region: &Region, caller: &Caller, denial: Option<Denial>) -> CallDecision {
-        let arn = |key: KeyRef| key_arn(region, key.account, key.id);
-        CallDecision {
-            principal: caller.arn.clone(),
-            account: caller.account.to_string(),
-            undeclared_role: caller.undeclared_role().map(str::to_owned),
-            via_service: condition(caller, VIA_SERVICE),
-            source_arn: condition(caller, SOURCE_ARN),
-            key_arn: self.key.map(arn),
-            destination_key_arn: self.destination_key.map(arn),
-            read_mode: self.read_mode(),
-            lag: self.is_lagging(),
-            has_session_policy: !caller.details.session_policies.is_empty(),
-            role_from_url: self.role_from_url,
-            transient_key: self.transient_key.map(|(key, state)| TransientKey { id: key.id.to_string(), state }),
-            material_version: self.material_version,
-            denial,
-            summary: Vec::new(),
-            failure: None,
-        }
-    }
 }
 
 impl CallDecision {
@@ -238,11 +164,6 @@ impl Denial {
             None => format!("{action} on {resource} is denied, because {}.", self.reason),
         }
     }
-}
-
-/// Returns the value that a caller has for a single-valued condition key.
-pub(crate) fn condition(caller: &Caller, key: &str) -> Option<String> {
-    caller.conditions.get(key)?.first().cloned()
 }
 
 /// Returns the key identifier in a request's body.

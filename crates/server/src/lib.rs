@@ -11,6 +11,7 @@ pub mod admin;
 mod api_request;
 pub mod audit;
 mod backend;
+mod call_outcome;
 pub mod client_context;
 pub mod decision;
 pub mod explain;
@@ -33,12 +34,13 @@ pub use admin::{
 };
 pub use api_request::{ApiAction, ApiRequest, ApiService};
 pub use backend::Backend;
+pub use call_outcome::{CallOutcome, FailingFault};
 pub use http::secret_token::SecretToken;
 pub use keyrum_service::SelectedRole;
 pub use metrics::{DiskMetrics, NodeMetrics, NodeMetricsSource, RequestMetrics, RequestTotals, SyncHistogram};
 pub use operations::write_metadata as write_key_metadata;
 pub use protocol::error::{ApiError, kms_error_names};
-pub use request_feed::{FeedPage, FeedRecorder, RecentCall, RequestFeed};
+pub use request_feed::{FeedPage, RecentCall, RequestFeed};
 pub use sigv4::{AcceptedCredentials, ReceivedRequest, StandaloneVerifier};
 
 /// Parses the service model now, so that the first request does not have to.

@@ -7,22 +7,21 @@
 //! For a request that was denied access, the feed also stores an explanation. Unless the call log has needed it
 //! already, it is worded in the background, for at most four requests at a time.
 
-mod recorder;
+mod entry;
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use keyrum_runtime::lock;
-use keyrum_types::{KeyId, PrincipalName, Region, UnixMillis};
+use keyrum_runtime::{BoxFuture, lock, spawn};
+use keyrum_types::{PrincipalName, Region, UnixMillis};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::decision::{CallFacts, truncate};
-use crate::http::RequestUid;
-pub use recorder::FeedRecorder;
+use crate::explain::ExplainedDenial;
+use crate::{ApiRequest, CallOutcome};
+use entry::FeedEntry;
 
 /// The maximum number of successful requests to keep.
 const SUCCEEDED_MAX: usize = 2000;
@@ -35,11 +34,15 @@ const PAGE_SIZE: usize = 100;
 /// How long recording continues after a query, in milliseconds.
 const RECORDING_MS: u64 = 60_000;
 
-/// The response to `POST /calls`. Requests are numbered in sequence, and a query's cursor `after` is the last number
-/// that the client has seen. The counts cover the requests after the cursor.
+/// How many cursors each millisecond has. A feed would have to record that many requests per millisecond to reach the
+/// cursors of its successor.
+const CURSORS_PER_MS: u64 = 1000;
+
+/// The response to `POST /calls`. A query's cursor `after` is the `last` of the previous response. The counts cover the
+/// requests after the cursor.
 #[derive(Serialize, Deserialize)]
 pub struct FeedPage {
-    /// The sequence number of the newest request, which is the cursor for the next query.
+    /// The cursor for the next query.
     pub last: u64,
     /// The newest matching requests, oldest first.
     pub calls: Vec<RecentCall>,
@@ -63,17 +66,14 @@ pub struct RecentCall {
     pub details: Value,
 }
 
-/// The maximum stored length of a string that a caller provided, in bytes.
-const TEXT_BYTES_MAX: usize = 512;
-
 /// The maximum number of denials that are explained concurrently. More would take CPU time away from requests.
 const EXPLANATIONS_IN_PROGRESS_MAX: usize = 4;
 
 /// The recent requests of one listener. Clones share the same entries.
 #[derive(Clone)]
-pub struct RequestFeed(Arc<Inner>);
+pub struct RequestFeed(Arc<FeedState>);
 
-struct Inner {
+struct FeedState {
     /// The time at which recording stops, in milliseconds since 1970.
     record_until_ms: AtomicU64,
     entries: Mutex<Entries>,
@@ -84,72 +84,29 @@ struct Inner {
 struct Entries {
     /// The number of requests that have been recorded so far.
     count: u64,
+    /// The cursor before the first request. It derives from that request's time, so that the cursor of an earlier process
+    /// lies outside this feed, and skips none of its requests.
+    first_cursor: u64,
     /// The successful requests, oldest first. `failed` has the same order.
     succeeded: VecDeque<FeedEntry>,
     failed: VecDeque<FeedEntry>,
 }
 
-/// A completed request.
-#[derive(Debug, Clone, Default)]
-struct FeedEntry {
-    /// The sequence number, starting at 1.
-    number: u64,
-    request_id: RequestUid,
-    at: UnixMillis,
-    duration: Duration,
-    operation: &'static str,
-    region: Option<Region>,
-    /// The caller's ARN. Empty if the request failed before the caller was identified.
-    principal: String,
-    /// Whether the caller is a session of a role that does not exist.
-    is_undeclared_role: bool,
-    pub(crate) user_agent: String,
-    key: RequestKey,
-    facts: CallFacts,
-    via_service: Option<String>,
-    source_arn: Option<String>,
-    /// The error's name and message, if the request failed.
-    error: Option<(&'static str, String)>,
-    /// The explanation, if the request was denied access.
-    explanation: Option<Arc<Value>>,
-    /// The number of the injected fault that failed the request.
-    fault: Option<u64>,
-}
-
-/// The key that a request refers to.
-#[derive(Debug, Clone, Default)]
-enum RequestKey {
-    /// The request has no key, or does not name it.
-    #[default]
-    Absent,
-    Id(KeyId),
-    /// An identifier that could not be resolved, as the request wrote it.
-    Unresolved(String),
-}
-
-impl RequestKey {
-    fn text(&self) -> Cow<'_, str> {
-        match self {
-            Self::Absent => "".into(),
-            Self::Id(id) => id.to_string().into(),
-            Self::Unresolved(text) => text.into(),
-        }
-    }
-}
-
 /// Selects entries. Each string matches as a case-insensitive substring, and an empty string matches everything.
 #[derive(Default)]
 struct Filter {
-    /// Only requests with a higher sequence number match.
+    /// Only requests after this cursor match.
     after: u64,
     /// If set, only the request with this sequence number matches.
     number: Option<u64>,
+    /// If set, only requests with this number in the call log match.
+    call: Option<u64>,
     region: String,
     operation: String,
     principal: String,
     /// The same filter, if it names a principal. A role then matches its sessions.
     principal_name: Option<PrincipalName>,
-    /// Alternatives, of which one must match. The query separates them with commas.
+    /// Alternatives, of which one must match the key or the alias. The query separates them with commas.
     keys: Vec<String>,
     /// `ok`, `failed`, `denied`, or a part of an error's name.
     result: String,
@@ -158,7 +115,7 @@ struct Filter {
 impl RequestFeed {
     /// Creates a feed. Unless `always` is set, it records requests only for a while after each query.
     pub fn new(always: bool) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(FeedState {
             record_until_ms: AtomicU64::new(if always { u64::MAX } else { 0 }),
             entries: Mutex::default(),
             explanations_in_progress: AtomicUsize::new(0),
@@ -166,25 +123,41 @@ impl RequestFeed {
     }
 
     /// Returns whether a request that arrives at this time is recorded.
-    fn is_recording(&self, at: UnixMillis) -> bool {
+    pub fn is_recording(&self, at: UnixMillis) -> bool {
         at.0 < self.0.record_until_ms.load(Ordering::Relaxed)
+    }
+
+    /// Adds a KMS call that has ended, and starts to explain a denial in the background. `call` is its number in the
+    /// call log.
+    pub fn add(
+        &self,
+        request: &ApiRequest<'_>,
+        call: Option<u64>,
+        outcome: &CallOutcome,
+        duration: Duration,
+        explanation: Option<BoxFuture<'static, ExplainedDenial>>,
+    ) {
+        let number = self.record(FeedEntry::new(request, call, outcome, duration));
+        if let Some(explanation) = explanation {
+            let feed = self.clone();
+            let explanation = async move { json!(explanation.await.explanation) };
+            spawn(async move { feed.explain(number, explanation).await });
+        }
     }
 
     /// Stores an entry, and returns its sequence number.
     fn record(&self, mut entry: FeedEntry) -> u64 {
-        truncate(&mut entry.principal, TEXT_BYTES_MAX);
-        truncate(&mut entry.user_agent, TEXT_BYTES_MAX);
-        if let RequestKey::Unresolved(text) = &mut entry.key {
-            truncate(text, TEXT_BYTES_MAX);
-        }
         let mut entries = lock(&self.0.entries);
+        if entries.count == 0 {
+            entries.first_cursor = entry.at.0 * CURSORS_PER_MS;
+        }
         entries.count += 1;
         entry.number = entries.count;
         let (list, capacity) = match entry.error {
             None => (&mut entries.succeeded, SUCCEEDED_MAX),
             Some(_) => (&mut entries.failed, FAILED_MAX),
         };
-        let evicted = (list.len() >= capacity).then(|| list.pop_front());
+        let evicted = if list.len() >= capacity { list.pop_front() } else { None };
         let number = entry.number;
         assert!(list.back().is_none_or(|last| last.number < number), "readers find an entry by its ascending number");
         list.push_back(entry);
@@ -218,16 +191,14 @@ impl RequestFeed {
     /// Returns the newest requests that match a query, oldest first, with counts of the omitted ones. Also extends the
     /// recording period. The error is a message that describes an invalid query.
     pub fn page(&self, query: impl IntoIterator<Item = (String, String)>, now: UnixMillis) -> Result<FeedPage, String> {
-        let mut filter = Filter::parse(query)?;
+        let filter = Filter::parse(query)?;
         // `fetch_max` leaves a feed that always records unchanged.
         self.0.record_until_ms.fetch_max(now.0 + RECORDING_MS, Ordering::Relaxed);
 
         let entries = lock(&self.0.entries);
         let count = entries.count;
-        // The client's `after` is from before a restart, which resets the sequence numbers.
-        if filter.after > count {
-            filter.after = 0;
-        }
+        let first_cursor = entries.first_cursor;
+        let after = filter.after.checked_sub(first_cursor).filter(|after| *after <= count).unwrap_or(0);
 
         // Take up to a page of the newest matches from each list. After merging, only the newest page is kept.
         let mut retained = 0;
@@ -236,7 +207,7 @@ impl RequestFeed {
         for list in [&entries.succeeded, &entries.failed] {
             let mut slots_left = PAGE_SIZE;
             let newest_first = list.iter().rev();
-            for entry in newest_first.take_while(|entry| entry.number > filter.after) {
+            for entry in newest_first.take_while(|entry| entry.number > after) {
                 retained += 1;
                 if !filter.matches(entry) {
                     continue;
@@ -253,11 +224,11 @@ impl RequestFeed {
         shown.sort_unstable_by_key(|entry| entry.number);
         let skipped = shown.len().saturating_sub(PAGE_SIZE);
         Ok(FeedPage {
-            last: count,
+            last: first_cursor + count,
             calls: shown[skipped..].iter().map(FeedEntry::to_call).collect(),
-            all: count - filter.after,
+            all: count - after,
             found: matching,
-            gone: count - filter.after - retained,
+            gone: count - after - retained,
         })
     }
 }
@@ -271,6 +242,7 @@ impl Filter {
             match name.as_str() {
                 "after" => filter.after = value.parse::<u64>().map_err(|_| not_a_number())?,
                 "number" => filter.number = Some(value.parse::<u64>().map_err(|_| not_a_number())?),
+                "call" => filter.call = Some(value.parse::<u64>().map_err(|_| not_a_number())?),
                 "region" => filter.region = text,
                 "operation" => filter.operation = text,
                 "principal" => {
@@ -284,48 +256,28 @@ impl Filter {
         }
         Ok(filter)
     }
+
     fn matches(&self, entry: &FeedEntry) -> bool {
-        let contains = |text: &str, part: &str| part.is_empty() || text.to_lowercase().contains(part);
+        let contains = |text: &str, wanted: &str| wanted.is_empty() || text.to_lowercase().contains(wanted);
+        let has_key = |key: &String| {
+            contains(&entry.key(), key) || entry.alias.as_deref().is_some_and(|alias| contains(alias, key))
+        };
         let code = entry.error.as_ref().map(|(code, _)| *code);
         let result = match self.result.as_str() {
             "" => true,
             "ok" => code.is_none(),
             "failed" => code.is_some(),
             "denied" => code == Some("AccessDeniedException"),
-            part => code.is_some_and(|code| contains(code, part)),
+            name => code.is_some_and(|code| contains(code, name)),
         };
         result
             && self.number.is_none_or(|number| number == entry.number)
+            && self.call.is_none_or(|call| Some(call) == entry.call)
             && contains(entry.region.as_ref().map_or("", Region::as_str), &self.region)
             && contains(entry.operation, &self.operation)
-            && (contains(&entry.principal, &self.principal)
-                || self.principal_name.as_ref().is_some_and(|name| name.matches(&entry.principal)))
-            && (self.keys.is_empty() || self.keys.iter().any(|key| contains(&entry.key.text(), key)))
-    }
-}
-
-impl FeedEntry {
-    fn to_call(&self) -> RecentCall {
-        let details = json!({
-            "took_us": u64::try_from(self.duration.as_micros()).unwrap_or(u64::MAX),
-            "request_id": self.request_id.to_string(),
-            "operation": self.operation,
-            "region": self.region.as_ref().map(Region::as_str),
-            "principal": self.principal,
-            "undeclared_role": self.is_undeclared_role,
-            "agent": self.user_agent,
-            "key": self.key.text(),
-            "destination_key": self.facts.destination_key.map(|key| key.id.to_string()),
-            "via_service": self.via_service,
-            "source_arn": self.source_arn,
-            "read_mode": self.facts.read_mode(),
-            "lag": self.facts.is_lagging(),
-            "error": self.error.as_ref().map(|(code, _)| code),
-            "message": self.error.as_ref().map(|(_, message)| message),
-            "why": self.explanation.as_deref(),
-            "fault": self.fault,
-        });
-        RecentCall { number: self.number, at_ms: self.at.0, details }
+            && (contains(entry.principal(), &self.principal)
+                || self.principal_name.as_ref().is_some_and(|name| name.matches(entry.principal())))
+            && (self.keys.is_empty() || self.keys.iter().any(has_key))
     }
 }
 
@@ -337,7 +289,7 @@ mod tests {
     fn entry(operation: &'static str, error: Option<&'static str>) -> FeedEntry {
         FeedEntry {
             operation,
-            principal: "arn:aws:iam::111122223333:user/Ada".to_owned(),
+            named_caller: "arn:aws:iam::111122223333:user/Ada".to_owned(),
             error: error.map(|code| (code, String::new())),
             ..FeedEntry::default()
         }
@@ -366,6 +318,43 @@ mod tests {
         // The feed has recorded 6001 requests, so one follows this cursor.
         assert_eq!(number("all", &page("after=6000")), 1);
         assert!(feed.page(form_pairs("page=1"), UnixMillis(1)).is_err());
+    }
+
+    /// Catches the cursor of an earlier process that skips the first requests of this one.
+    #[test]
+    fn a_cursor_from_before_a_restart_skips_nothing() {
+        let started_at = |at_ms: u64, count: usize| {
+            let always_records = true;
+            let feed = RequestFeed::new(always_records);
+            for _ in 0..count {
+                feed.record(FeedEntry { at: UnixMillis(at_ms), ..entry("Encrypt", None) });
+            }
+            feed
+        };
+        let page = |feed: &RequestFeed, after: u64| {
+            feed.page([("after".to_owned(), after.to_string())], UnixMillis(1)).unwrap()
+        };
+        let cursor = page(&started_at(5000, 6), 0).last;
+
+        // The machine's clock may have gone either way.
+        for restarted in [started_at(5001, 10), started_at(4000, 10)] {
+            let resumed = page(&restarted, cursor);
+            assert_eq!((resumed.calls.len(), resumed.gone), (10, 0));
+            assert!(page(&restarted, resumed.last).calls.is_empty());
+        }
+    }
+
+    /// Catches a call that is not found by the alias that it named, or by its number in the call log.
+    #[test]
+    fn a_call_is_found_by_its_alias_and_its_number() {
+        let always_records = true;
+        let feed = RequestFeed::new(always_records);
+        feed.record(entry("Decrypt", None));
+        feed.record(FeedEntry { call: Some(7), alias: Some("alias/Orders".to_owned()), ..entry("Encrypt", None) });
+        for query in ["key=alias%2Ford", "call=7"] {
+            let page = feed.page(form_pairs(query), UnixMillis(1)).unwrap();
+            assert!(page.calls.iter().map(|call| call.number).eq([2]), "{query}");
+        }
     }
 
     /// Catches requests that are recorded although no client queries them.

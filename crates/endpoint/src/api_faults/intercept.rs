@@ -1,31 +1,30 @@
 //! Wraps each call at a test cluster's endpoint, to apply the active API faults. Calls to KMS and the tagging
 //! API are logged too.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use futures_util::future::{join_all, poll_immediate};
+use futures_util::future::join_all;
 use hyper::header::{HeaderName, HeaderValue};
 use keyrum_server::decision::DECISION_HEADER;
 use keyrum_server::http::{Breakage, REQUEST_ID};
 use keyrum_server::metrics::RequestTimer;
 use keyrum_server::tagging::{self, Change};
-use keyrum_server::{ApiAction, ApiError, ApiRequest, FeedRecorder};
+use keyrum_server::{ApiAction, ApiError, ApiRequest, CallOutcome, FailingFault};
 use keyrum_types::Region;
 use tokio::time::{Instant, timeout};
 
 use super::{ApiFaults, FAULT_HEADER, InjectedError, KeyAndCallerNames, NO_RESPONSE};
-use crate::call_log::{CallLog, Injected, OtherFailure};
-use crate::executor::{Executor, HttpResponse, Monitors};
+use crate::call_log::{BegunCall, CallLog, Injected, OtherFailure, Ticket};
+use crate::executor::{Executor, HttpResponse, Monitors, Reply};
 use crate::tag_writes::{KeyWrite, Outcome, Step, change_of, result_of};
 
 // Values for the `executed` argument of `ApiFaults::apply`.
 const BEFORE_EXECUTION: bool = false;
 const AFTER_EXECUTION: bool = true;
 
-/// How long an injected error waits for a node to name its caller. Without the caller, the call is not rerun.
+/// How long an injected error waits for a node to name its caller. Without the caller, the call is not rerun, and
+/// the feed shows its access key ID.
 const CALLER_WAIT: Duration = Duration::from_millis(100);
 
 impl ApiFaults {
@@ -36,13 +35,40 @@ impl ApiFaults {
         executor: &impl Executor,
         monitors: &Monitors,
     ) -> HttpResponse {
+        let (call, logged) = self.begin(request, executor, monitors).await;
         match change_of(request) {
             Some(change) => {
                 let execute = || self.execute_in_steps(&change, request, executor, monitors);
-                Box::pin(self.wrap(request, executor, monitors, execute)).await
+                Box::pin(call.run(executor, execute)).await
             }
-            None => self.wrap(request, executor, monitors, || executor.execute(request, monitors)).await,
+            None => call.run(executor, || executor.execute(request, logged, monitors)).await,
         }
+    }
+
+    /// Logs and executes a call that no fault may affect.
+    pub(crate) async fn log_without_faults(
+        &self,
+        request: &ApiRequest<'_>,
+        executor: &impl Executor,
+        monitors: &Monitors,
+    ) -> HttpResponse {
+        let (call, logged) = self.begin(request, executor, monitors).await;
+        call.end(executor.execute(request, logged, monitors).await)
+    }
+
+    /// Finds a call's Region, and logs its start.
+    async fn begin<'c>(
+        &'c self,
+        request: &'c ApiRequest<'c>,
+        executor: &impl Executor,
+        monitors: &'c Monitors,
+    ) -> (InterceptedCall<'c>, Option<BegunCall<'c>>) {
+        // Looking for a Region can start it, so do that only for the log or for a fault.
+        let needs_region = self.has_active() || CallLog::logged_action(request).is_some();
+        let region = if needs_region { executor.region(request).await } else { None };
+        let logged = self.log.begin(request, region.as_ref());
+        let ticket = logged.as_ref().map(|call| call.ticket);
+        (InterceptedCall { faults: self, monitors, request, region, ticket }, logged)
     }
 
     /// Executes a change of the tagging API so that each key's write is a call of its own.
@@ -52,11 +78,11 @@ impl ApiFaults {
         request: &ApiRequest<'_>,
         executor: &impl Executor,
         monitors: &Monitors,
-    ) -> HttpResponse {
+    ) -> Reply {
         let action = ApiAction::Tagging(change.operation());
         let first_step = Step::request(request.http, None);
-        let checked = executor.execute(&ApiRequest::rpc(&first_step, action, request.protocol), monitors).await;
-        if !Step::is_confirmed(&checked) {
+        let checked = executor.execute(&ApiRequest::rpc(&first_step, action, request.protocol), None, monitors).await;
+        if !Step::is_confirmed(&checked.response) {
             return checked;
         }
 
@@ -65,53 +91,61 @@ impl ApiFaults {
             let origin = ApiRequest::rpc(&step, action, request.protocol);
             let write = KeyWrite::new(change, index, request.http)?;
             let write = write.request(&origin);
-            result_of(&self.wrap(&write, executor, monitors, || executor.execute(&write, monitors)).await)
+            let (call, logged) = self.begin(&write, executor, monitors).await;
+            let response = call.run(executor, || executor.execute(&write, logged, monitors)).await;
+            result_of(&response)
         });
         let Outcome { body, keys_written } = Outcome::of(change, join_all(writes).await);
-        match body {
+        let response = match body {
             Ok(body) => request.response(body),
             Err(error) => request.error_response(&Change::interrupted(tagging::own_error(error), keys_written)),
-        }
+        };
+        response.into()
     }
+}
 
-    /// Logs a call, and applies the faults around `execute`.
-    async fn wrap<F: Future<Output = HttpResponse>>(
+/// A call at a test cluster's endpoint.
+struct InterceptedCall<'c> {
+    faults: &'c ApiFaults,
+    monitors: &'c Monitors,
+    request: &'c ApiRequest<'c>,
+    region: Option<Region>,
+    /// The call's place in the log, unless it is for STS or IAM.
+    ticket: Option<Ticket>,
+}
+
+impl InterceptedCall<'_> {
+    /// Applies the faults around `execute`, and logs the call's end.
+    async fn run<F: Future<Output = Reply>>(
         &self,
-        request: &ApiRequest<'_>,
         executor: &impl Executor,
-        monitors: &Monitors,
         execute: impl FnOnce() -> F,
     ) -> HttpResponse {
-        let has_faults = self.has_active();
-        // Looking for a Region can start it, so do that only for the log or for a fault.
-        let region =
-            if has_faults || CallLog::logged_action(request).is_some() { executor.region(request).await } else { None };
-        let ticket = self.log.begin(request, region.as_ref());
-
-        let response = match (request.action, region) {
-            (Some(action), Some(region)) if has_faults => {
+        let request = self.request;
+        let reply = match (request.action, &self.region) {
+            (Some(action), Some(region)) if self.faults.has_active() => {
                 let call = FaultedCall {
-                    faults: self,
-                    monitors,
-                    request,
+                    call: self,
                     action,
                     region,
-                    ticket,
                     started_at: Instant::now(),
                     has_failed: AtomicBool::new(false),
                 };
                 Box::pin(call.execute(executor, execute)).await
             }
             // The upstream may serve an IAM action that Keyrum does not know.
-            (None, Some(region)) if let Some(outage) = self.select_forwarded(region.as_str()) => {
-                Box::pin(outage.fail(&request.http.parts, &request.http.body)).await.respond(request, None)
+            (None, Some(region)) if let Some(outage) = self.faults.select_forwarded(region.as_str()) => {
+                Box::pin(outage.fail(&request.http.parts, &request.http.body)).await.respond(request, None).into()
             }
             // A request for an unknown action or Region gets its usual error.
             _ => execute().await,
         };
+        self.end(reply)
+    }
 
-        if let Some(ticket) = ticket {
-            self.log.end(ticket, request, &response);
+    fn end(&self, Reply { response, facts }: Reply) -> HttpResponse {
+        if let Some(ticket) = self.ticket {
+            self.faults.log.end(ticket, self.request, &response, facts);
         }
         response
     }
@@ -119,13 +153,9 @@ impl ApiFaults {
 
 /// A call that active faults may match.
 struct FaultedCall<'c> {
-    faults: &'c ApiFaults,
-    monitors: &'c Monitors,
-    request: &'c ApiRequest<'c>,
+    call: &'c InterceptedCall<'c>,
     action: ApiAction,
-    region: Region,
-    /// The call's place in the log, unless it is for STS or IAM.
-    ticket: Option<u64>,
+    region: &'c Region,
     started_at: Instant,
     /// Whether a fault has already failed the call.
     has_failed: AtomicBool,
@@ -133,122 +163,132 @@ struct FaultedCall<'c> {
 
 impl FaultedCall<'_> {
     /// Applies the faults that act before execution, executes the request, and applies those that act after it.
-    async fn execute<F: Future<Output = HttpResponse>>(
-        self,
-        executor: &impl Executor,
-        execute: impl FnOnce() -> F,
-    ) -> HttpResponse {
-        let faults = self.faults;
-        let request = self.request;
-        let metrics = &self.monitors.metrics;
-        let operation = self.action.name();
-        let region = &self.region;
-
+    async fn execute<F: Future<Output = Reply>>(self, executor: &impl Executor, execute: impl FnOnce() -> F) -> Reply {
+        let InterceptedCall { faults, monitors, request, ticket, .. } = *self.call;
         let mut timer = RequestTimer::of(self.action);
-        timer.set_region(region);
-        let names = if faults.needs_names(operation, region) {
+        timer.set_region(self.region);
+        let names = if faults.needs_names(self.action.name(), self.region) {
             executor.names(request).await.unwrap_or_default()
         } else {
             KeyAndCallerNames::default()
         };
 
-        // A fault that withholds the response is logged at once, because the client may disconnect while it waits.
-        let on_silence = |fault| {
-            self.log_failure(fault, &ApiError::server(NO_RESPONSE, ""));
-            if let Some(ticket) = self.ticket {
-                faults.log.begin_silence(ticket, request);
-            }
-        };
-        let apply = |executed| {
-            faults.apply(operation, region, &names, executed, on_silence).inspect(|_| {
-                if let Some(ticket) = self.ticket {
-                    faults.log.end_silence(ticket);
-                }
-            })
-        };
-        let fail = |injected: InjectedError, real_response| {
-            metrics.faulted(&timer, injected.error.code);
-            self.log_failure(injected.number, &injected.error);
-            injected.respond(request, real_response)
-        };
-
-        // A withheld response may never come, so the caller is logged as soon as a fault has failed the call.
-        let mut applying = pin!(apply(BEFORE_EXECUTION));
-        let at_once = poll_immediate(&mut applying).await;
-        if matches!(at_once, Some(Some(_))) || self.has_failed.load(Ordering::Relaxed) {
-            self.log_caller(executor, &names).await;
-        }
-        let injected = match at_once {
-            Some(injected) => injected,
-            None => applying.await,
-        };
-        if let Some(injected) = injected {
-            metrics.record(&timer, Some(injected.error.code));
-            return fail(injected, None);
+        if let Some(injected) = self.apply(executor, &names, BEFORE_EXECUTION).await {
+            monitors.metrics.record(&timer, Some(injected.error.code));
+            monitors.metrics.faulted(&timer, injected.error.code);
+            return injected.respond(request, None).into();
         }
 
-        let response = execute().await;
+        let Reply { response, facts } = execute().await;
         // The client may disconnect while a fault withholds the response.
-        if let Some(ticket) = self.ticket {
-            faults.log.set_decision(ticket, &response);
+        if let Some(ticket) = ticket {
+            faults.log.set_execution(ticket, &response, facts.clone());
         }
 
         // A failed request changed nothing, so the faults that act after a change do not apply.
         if response.status().is_success()
-            && let Some(injected) = apply(AFTER_EXECUTION).await
+            && let Some(injected) = self.apply(executor, &names, AFTER_EXECUTION).await
         {
-            return fail(injected, Some(response));
+            monitors.metrics.faulted(&timer, injected.error.code);
+            return Reply { response: injected.respond(request, Some(response)), facts };
         }
-        response
+        Reply { response, facts }
     }
 
-    /// Logs the caller of a KMS call that no node will execute, so that it can be rerun in another Region.
-    async fn log_caller(&self, executor: &impl Executor, known: &KeyAndCallerNames) {
-        let (Some(ticket), ApiAction::Kms(_)) = (self.ticket, self.action) else {
-            return;
+    /// Applies the faults that act before or after the call is `executed`, and logs their effect.
+    async fn apply(
+        &self,
+        executor: &impl Executor,
+        names: &KeyAndCallerNames,
+        executed: bool,
+    ) -> Option<InjectedError> {
+        let InterceptedCall { faults, request, ticket, .. } = *self.call;
+
+        // A fault that withholds the response is logged at once, because the client may disconnect while it waits.
+        let on_silence = move |fault| {
+            if let Some(ticket) = ticket {
+                faults.log.begin_silence(ticket, request);
+            }
+            self.log_failure(executor, names, executed, fault, ApiError::server(NO_RESPONSE, ""))
         };
-        let caller = if known.callers.is_empty() {
-            let names = timeout(CALLER_WAIT, executor.names(self.request)).await;
-            names.ok().flatten().and_then(|names| names.caller)
-        } else {
-            known.caller.clone()
-        };
-        if let Some(caller) = caller {
-            self.faults.log.set_caller(ticket, self.request, *caller);
+        let injected = faults.apply(self.action.name(), self.region, names, executed, on_silence).await;
+        if let Some(ticket) = ticket {
+            faults.log.end_silence(ticket);
         }
+
+        let injected = injected?;
+        self.log_failure(executor, names, executed, injected.number, injected.error.clone()).await;
+        Some(injected)
     }
 
     /// Logs that a fault has failed the call. A KMS call also goes to the feed, which otherwise lists nodes' responses.
-    fn log_failure(&self, fault: u64, error: &ApiError) {
+    async fn log_failure(
+        &self,
+        executor: &impl Executor,
+        names: &KeyAndCallerNames,
+        executed: bool,
+        fault: u64,
+        error: ApiError,
+    ) {
+        let InterceptedCall { faults, monitors, request, ticket, .. } = *self.call;
         // A silence ends with an error, which is not a second failure.
         let is_first = !self.has_failed.swap(true, Ordering::Relaxed);
 
-        if let Some(ticket) = self.ticket {
-            self.faults.log.set_fault(ticket, self.request, fault);
-            let feed = self.monitors.feed.as_ref();
-            if is_first
-                && let Some(operation) = self.request.kms_operation()
-                && let Some(mut recorder) = FeedRecorder::begin(feed, operation, self.request.http)
-            {
-                recorder.set_region(&self.region);
-                recorder.end_at_endpoint(self.request, error, Some(fault), self.started_at.elapsed());
+        let Some(ticket) = ticket else {
+            if is_first {
+                faults.log.add_other_failure(OtherFailure {
+                    region: self.region.clone(),
+                    service: request.service.name().to_owned(),
+                    operation: self.action.name().to_owned(),
+                    error: error.code.to_owned(),
+                    fault,
+                });
             }
-        } else if is_first {
-            self.faults.log.add_other_failure(OtherFailure {
-                region: self.region.clone(),
-                service: self.request.service.name().to_owned(),
-                operation: self.action.name().to_owned(),
-                error: error.code.to_owned(),
-                fault,
-            });
+            return;
+        };
+        faults.log.set_fault(ticket, request, fault);
+        if !is_first || request.kms_operation().is_none() {
+            return;
         }
+
+        let duration = self.started_at.elapsed();
+        let principal = if executed {
+            faults.log.principal_of(ticket)
+        } else {
+            self.identify_caller(executor, names, ticket).await
+        };
+        if let Some(feed) = monitors.feed_for(request) {
+            let fault = Some(FailingFault { number: fault, principal });
+            let outcome = CallOutcome { fault, ..CallOutcome::new(Some(self.region.clone()), Err(error)) };
+            feed.add(request, Some(ticket.number), &outcome, duration, None);
+        }
+    }
+
+    /// Returns the caller's ARN for a KMS call that no node will execute. Also logs the caller, so that the call can be
+    /// rerun in another Region.
+    async fn identify_caller(
+        &self,
+        executor: &impl Executor,
+        known: &KeyAndCallerNames,
+        ticket: Ticket,
+    ) -> Option<String> {
+        let InterceptedCall { faults, request, .. } = *self.call;
+        let names = if known.callers.is_empty() {
+            timeout(CALLER_WAIT, executor.names(request)).await.ok()??
+        } else {
+            known.clone()
+        };
+        if let Some(caller) = names.caller {
+            faults.log.set_caller(ticket, request, *caller);
+        }
+        names.callers.into_iter().next()
     }
 }
 
 impl Drop for FaultedCall<'_> {
     fn drop(&mut self) {
-        if let Some(ticket) = self.ticket {
-            self.faults.log.release_client(ticket, self.request);
+        if let Some(ticket) = self.call.ticket {
+            self.call.faults.log.release_client(ticket, self.call.request);
         }
     }
 }
@@ -263,7 +303,9 @@ impl InjectedError {
                 response.headers_mut().insert(name, value.clone());
             }
         }
-        if let Some(real_response) = real_response.filter(|_| self.breakage == Some(Breakage::Truncate)) {
+        if self.breakage == Some(Breakage::Truncate)
+            && let Some(real_response) = real_response
+        {
             *response.status_mut() = real_response.status();
             *response.body_mut() = real_response.into_body();
         }

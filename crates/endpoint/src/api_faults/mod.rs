@@ -17,6 +17,7 @@ mod operations;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -254,15 +255,15 @@ impl ApiFaults {
     /// delay or silence (a response that is withheld until the fault is cleared), and returns the error to inject, if
     /// any.
     ///
-    /// `on_silence` receives the number of a fault that withholds the response. It is called before the wait, because
+    /// `on_silence` receives the number of a fault that withholds the response. It runs before the wait, because
     /// the client may disconnect during it.
-    pub(crate) async fn apply(
+    pub(crate) async fn apply<F: Future<Output = ()>>(
         &self,
         operation: &str,
         region: &Region,
         names: &KeyAndCallerNames,
         executed: bool,
-        on_silence: impl Fn(u64),
+        on_silence: impl Fn(u64) -> F,
     ) -> Option<InjectedError> {
         let entries = self.entries.load_full();
         for entry in entries.iter() {
@@ -278,7 +279,7 @@ impl ApiFaults {
                     return effect.injected_error_with_names(entry.number, operation, executed, names);
                 }
                 ApiFaultEffect::Silence => {
-                    on_silence(entry.number);
+                    on_silence(entry.number).await;
                     cancellable(entry.cleared()).await;
                     // The client may have given up by now, so the request must not take effect late.
                     if !executed {
@@ -305,7 +306,7 @@ impl ApiFaults {
         executed: bool,
     ) -> Option<InjectedError> {
         let names = serde_json::from_value(names.clone()).unwrap_or_default();
-        self.apply(operation, region, &names, executed, drop).await
+        self.apply(operation, region, &names, executed, |_| ready(())).await
     }
 
     /// Returns whether an active fault selects requests by their key or caller.

@@ -59,7 +59,7 @@ fn only_errors_that_kms_returns_are_accepted() {
 /// Applies the faults to one request, and returns the HTTP status of the injected error, if any.
 async fn injected_status(faults: &ApiFaults, operation: &str, region: &str, names: &KeyAndCallerNames) -> Option<u16> {
     let region = region.parse().unwrap();
-    let (executed, on_silence) = (false, drop);
+    let (executed, on_silence) = (false, |_| ready(()));
     let injected = faults.apply(operation, &region, names, executed, on_silence).await;
     injected.map(|injected| injected.error.status)
 }

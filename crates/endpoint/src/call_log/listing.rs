@@ -1,6 +1,6 @@
 //! Lists the logged calls, or a part of them.
 //!
-//! Selecting a call is cheap, and decoding it is not. A query therefore selects under the log's lock, and then decodes only
+//! Selecting a call is cheap, and formatting it is not. A query therefore selects under the log's lock, and then formats only
 //! the calls that it returns.
 
 use std::fmt;
@@ -8,8 +8,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use keyrum_runtime::lock;
-use keyrum_server::decision::CallDecision;
-use keyrum_types::Region;
+use keyrum_types::{KeyId, Region};
 use serde::{Deserialize, Serialize};
 
 use super::{CallLog, LogState, LoggedCall, RetainedCall, missed_waits};
@@ -70,7 +69,7 @@ pub enum CallPart {
     Rerunnable,
 }
 
-/// The calls that remain to be listed. It has their tickets, so that a page never has a call from after a reset.
+/// The calls that remain to be listed. It has their positions, so that a page never has a call from after a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct PageMarker {
@@ -167,8 +166,8 @@ impl CallLog {
         }
         drop(log);
 
-        let decode = |calls: Vec<RetainedCall>| Vec::from_iter(calls.into_iter().map(RetainedCall::decode));
-        CallList { missed_waits: missed_waits::describe(&decode(about_waits)), calls: decode(selected), ..list }
+        let listed = |calls: Vec<RetainedCall>| Vec::from_iter(calls.into_iter().map(RetainedCall::into_listed));
+        CallList { missed_waits: missed_waits::describe(&listed(about_waits)), calls: listed(selected), ..list }
     }
 }
 
@@ -187,9 +186,9 @@ impl LogState {
                     list.total = Some(matching.count() as u64);
                 }
                 let PageMarker { first, last } = marker.unwrap_or(PageMarker { first: 0, last: self.total });
-                let mut rest = self.with_tickets(first..=last).filter(|retained| filter.matches_call(retained));
+                let mut rest = self.with_positions(first..=last).filter(|retained| filter.matches_call(retained));
                 let page = rest.by_ref().take(*limit).cloned().collect();
-                list.next_marker = rest.next().map(|next| PageMarker { first: self.ticket_of(next), last });
+                list.next_marker = rest.next().map(|next| PageMarker { first: self.position_of(next), last });
                 page
             }
             CallPart::Report(request_ids) => {
@@ -205,13 +204,13 @@ impl LogState {
         }
     }
 
-    fn ticket_of(&self, retained: &RetainedCall) -> u64 {
+    fn position_of(&self, retained: &RetainedCall) -> u64 {
         self.before_reset + retained.call.number
     }
 
-    fn with_tickets(&self, tickets: RangeInclusive<u64>) -> impl Iterator<Item = &RetainedCall> {
-        let first = self.retained.partition_point(|retained| self.ticket_of(retained) < *tickets.start());
-        self.retained.range(first..).take_while(move |retained| self.ticket_of(retained) <= *tickets.end())
+    fn with_positions(&self, positions: RangeInclusive<u64>) -> impl Iterator<Item = &RetainedCall> {
+        let first = self.retained.partition_point(|retained| self.position_of(retained) < *positions.start());
+        self.retained.range(first..).take_while(move |retained| self.position_of(retained) <= *positions.end())
     }
 
     pub(super) fn call_numbered(&self, number: u64) -> Option<&RetainedCall> {
@@ -231,23 +230,21 @@ impl LogState {
     fn calls_about_waits(&self, filter: &CallFilter) -> Vec<RetainedCall> {
         let matching = self.matching(filter);
         let is_rotation = |retained: &RetainedCall| retained.call.operation == "RotateKeyOnDemand";
-        if !matching.clone().any(|retained| is_rotation(retained) || retained.decision_has("\"transient_key\"")) {
+        if !matching.clone().any(|retained| is_rotation(retained) || retained.has_met_transient_key()) {
             return Vec::new();
         }
 
         // Any call can name its material, but only a version that an earlier rotation replaces shows a wait.
-        let mut replaced: Vec<[String; 2]> = Vec::new();
+        let mut replaced: Vec<(KeyId, usize)> = Vec::new();
         let mut selected = Vec::new();
         for retained in matching {
             if is_rotation(retained) {
-                replaced.extend(retained.material_texts());
+                replaced.extend(retained.material());
                 replaced.drain(..replaced.len().saturating_sub(ROTATIONS_MAX));
             }
             if WAIT_OPERATIONS.contains(&&*retained.call.operation)
-                || retained.decision_has("\"transient_key\"")
-                || replaced
-                    .iter()
-                    .any(|[key_id, version]| retained.decision_has(version) && retained.decision_has(key_id))
+                || retained.has_met_transient_key()
+                || retained.material().is_some_and(|material| replaced.contains(&material))
             {
                 selected.push(retained.clone());
             }
@@ -267,41 +264,49 @@ impl RetainedCall {
         self.node_request_id.unwrap_or_else(|| self.request_id.text()) == id.as_bytes()
     }
 
-    /// Returns the texts that the decision of any call with this call's key and material has.
-    fn material_texts(&self) -> Option<[String; 2]> {
-        let decision = CallDecision::decode(&self.decision)?;
-        let key_id = decision.key_arn.as_deref()?.rsplit('/').next()?;
-        Some([key_id.to_owned(), format!("\"material_version\":{}", decision.material_version?)])
+    fn has_met_transient_key(&self) -> bool {
+        self.facts.as_ref().is_some_and(|facts| facts.rare().transient_key.is_some())
     }
 
-    /// Returns whether the decision's encoded form has a text. A user's name can imitate a field, so this only narrows a search.
-    pub(super) fn decision_has(&self, text: &str) -> bool {
-        // Only the JSON form has the names of fields.
-        let is_possible = !text.starts_with('"') || self.decision.starts_with(b"{");
-        is_possible && str::from_utf8(&self.decision).is_ok_and(|decision| decision.contains(text))
+    /// Returns the key whose material the call has noted, and that material's version.
+    fn material(&self) -> Option<(KeyId, usize)> {
+        let facts = self.facts.as_ref()?;
+        Some((facts.output_key()?.id, facts.material_version?))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use keyrum_server::decision::{CallDecision, CallFacts, TransientKey};
     use keyrum_server::http::RequestUid;
+    use keyrum_types::KeyState;
 
     use super::*;
 
-    /// Logs calls of one operation, whose request IDs are their tickets.
-    fn push(log: &CallLog, count: usize, operation: &'static str, error: Option<&str>, decision: &str) {
+    /// Logs calls of one operation, whose request IDs are their positions.
+    fn push(log: &CallLog, count: usize, operation: &'static str, error: Option<&str>, decision: Option<CallDecision>) {
+        let facts = decision.map(|decision| {
+            Arc::new(CallFacts::from_decision(CallDecision { account: "111122223333".to_owned(), ..decision }).unwrap())
+        });
         for _ in 0..count {
-            let call = LoggedCall { operation: operation.into(), error: error.map(Into::into), ..Default::default() };
-            let ticket = log.push(call, RequestUid::default(), None);
-            log.edit(ticket, |retained| {
-                retained.node_request_id = id(ticket).as_bytes().try_into().ok();
-                retained.decision = decision.as_bytes().into();
+            let call = LoggedCall {
+                operation: operation.into(),
+                region: "eu-west-1".parse().ok(),
+                error: error.map(Into::into),
+                ..LoggedCall::default()
+            };
+            let (ticket, _) = log.push(call, RequestUid::default(), None);
+            log.edit(ticket.position, |retained| {
+                retained.node_request_id = id(ticket.position).as_bytes().try_into().ok();
+                retained.facts.clone_from(&facts);
             });
         }
     }
 
-    fn id(ticket: u64) -> String {
-        format!("{ticket:036}")
+    fn id(position: u64) -> String {
+        format!("{position:036}")
     }
 
     fn list(log: &CallLog, part: CallPart) -> CallList {
@@ -321,43 +326,44 @@ mod tests {
             log.list(&CallFilter { operation: Some("Sign".to_owned()), part, ..CallFilter::default() })
         };
         for _ in 0..3 {
-            push(&log, 1, "Sign", None, "");
-            push(&log, 1, "Verify", None, "");
+            push(&log, 1, "Sign", None, None);
+            push(&log, 1, "Verify", None, None);
         }
         let first = page(None);
         assert_eq!((numbers(&first), first.total), (vec![1, 3], Some(3)));
 
-        push(&log, 1, "Sign", None, "");
+        push(&log, 1, "Sign", None, None);
         let marker = first.next_marker.unwrap().to_string().parse().ok();
         let second = page(marker);
         assert_eq!((numbers(&second), second.next_marker), (vec![5], None));
 
         log.clear();
-        push(&log, 9, "Sign", None, "");
+        push(&log, 9, "Sign", None, None);
         assert!(page(marker).calls.is_empty());
     }
 
-    /// Catches a rotation after which every use of a key is decoded, and an early use that is overlooked.
+    /// Catches a rotation after which every use of a key is formatted, and an early use that is overlooked.
     #[test]
     fn only_uses_of_replaced_material_concern_a_wait() {
         let log = CallLog::default();
         for (operation, key, version) in
             [("Encrypt", 7, 1), ("RotateKeyOnDemand", 7, 1), ("Encrypt", 7, 1), ("Encrypt", 8, 1), ("Encrypt", 7, 2)]
         {
-            let key_arn = Some(format!("key/id{key}"));
+            let key_arn = Some(format!("arn:aws:kms:eu-west-1:111122223333:key/mrk-{key:032}"));
             let decision = CallDecision { key_arn, material_version: Some(version), ..CallDecision::default() };
-            push(&log, 1, operation, None, &serde_json::json!(decision).to_string());
+            push(&log, 1, operation, None, Some(decision));
         }
         let selected = lock(&log.0).calls_about_waits(&CallFilter::default());
         assert!(selected.iter().map(|retained| retained.call.number).eq([2, 3]));
     }
 
-    /// Catches a report that decodes the whole log, or that lacks an old failure, its successors or an old missed wait.
+    /// Catches a report that formats the whole log, or that lacks an old failure, its successors or an old missed wait.
     #[test]
     fn a_report_begins_shortly_before_its_failure() {
         let log = CallLog::default();
-        push(&log, 1, "DescribeKey", None, r#"{"transient_key":{"id":"a","state":"Creating"}}"#);
-        push(&log, 1499, "Encrypt", None, "");
+        let transient_key = Some(TransientKey { id: "a".to_owned(), state: KeyState::Creating });
+        push(&log, 1, "DescribeKey", None, Some(CallDecision { transient_key, ..CallDecision::default() }));
+        push(&log, 1499, "Encrypt", None, None);
         let report = |ids: &[u64]| {
             let list = list(&log, CallPart::Report(ids.iter().copied().map(id).collect()));
             assert!(list.missed_waits[0].contains("(call 1) found a still Creating"));
@@ -366,9 +372,9 @@ mod tests {
         };
         assert_eq!(report(&[]), (500, 1000));
 
-        push(&log, 1, "Decrypt", Some("DisabledException"), "");
-        push(&log, 1499, "Encrypt", None, "");
-        push(&log, 1, "Decrypt", Some("DisabledException"), "");
+        push(&log, 1, "Decrypt", Some("DisabledException"), None);
+        push(&log, 1499, "Encrypt", None, None);
+        push(&log, 1, "Decrypt", Some("DisabledException"), None);
         assert_eq!(report(&[3001]), (2000, 1001));
         for ids in [&[3001, 1501][..], &[], &[9999]] {
             assert_eq!(report(ids), (500, 2501));

@@ -15,13 +15,13 @@ use keyrum_server::protocol::json::{Members, Value};
 pub(super) struct Fingerprint(u64);
 
 impl Fingerprint {
-    pub(super) fn of(request: &ApiRequest<'_>) -> Self {
+    pub(super) fn of(request: &ApiRequest<'_>, members: &Members<'_>) -> Self {
         let operation = request.action.map_or("", |action| action.name());
-        let access_key = request.claim().map_or_default(|claim| claim.access_key().to_owned());
-        Self::of_parts(operation, &access_key, &request.members().unwrap_or_default())
+        let access_key = request.claim().map_or("", |claim| claim.access_key());
+        Self::of_values(operation, access_key, members)
     }
 
-    fn of_parts(operation: &str, access_key: &str, members: &Members<'_>) -> Self {
+    fn of_values(operation: &str, access_key: &str, members: &Members<'_>) -> Self {
         let mut hasher = DefaultHasher::new();
         (operation, access_key, hash_members(members)).hash(&mut hasher);
         Self(hasher.finish())
@@ -54,7 +54,7 @@ fn hash_value(value: &Value<'_>, hasher: &mut DefaultHasher) {
     }
 }
 
-/// The tickets of the failed calls whose requests have not succeeded since.
+/// The positions of the failed calls whose requests have not succeeded since.
 #[derive(Default)]
 pub(super) struct OpenFailures(BTreeSet<(Fingerprint, u64)>);
 
@@ -63,18 +63,18 @@ impl OpenFailures {
         self.0.is_empty()
     }
 
-    /// Adds a call. From time to time, forgets the calls that are no longer among the log's `retained` tickets.
-    pub(super) fn add(&mut self, fingerprint: Fingerprint, ticket: u64, retained: RangeInclusive<u64>) {
-        self.0.insert((fingerprint, ticket));
+    /// Adds a call. From time to time, forgets the calls that are no longer among the log's `retained` positions.
+    pub(super) fn add(&mut self, fingerprint: Fingerprint, position: u64, retained: RangeInclusive<u64>) {
+        self.0.insert((fingerprint, position));
         if self.0.len() as u64 > 2 * (retained.end() + 1 - retained.start()) {
-            self.0.retain(|(_, ticket)| retained.contains(ticket));
+            self.0.retain(|(_, position)| retained.contains(position));
         }
     }
 
-    /// Removes and returns the calls that the successful call `ticket` has repeated. A fault may have opened that one too.
-    pub(super) fn take_before(&mut self, fingerprint: Fingerprint, ticket: u64) -> Vec<u64> {
-        let taken = self.0.extract_if((fingerprint, 0)..=(fingerprint, ticket), |_| true);
-        taken.map(|(_, earlier)| earlier).filter(|earlier| *earlier != ticket).collect()
+    /// Removes and returns the calls that the successful call at `position` has repeated. A fault may have opened that one too.
+    pub(super) fn take_before(&mut self, fingerprint: Fingerprint, position: u64) -> Vec<u64> {
+        let taken = self.0.extract_if((fingerprint, 0)..=(fingerprint, position), |_| true);
+        taken.map(|(_, earlier)| earlier).filter(|earlier| *earlier != position).collect()
     }
 }
 
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     fn of(body: &str) -> Fingerprint {
-        Fingerprint::of_parts("Decrypt", "test", &parse_object(body.as_bytes()).unwrap())
+        Fingerprint::of_values("Decrypt", "test", &parse_object(body.as_bytes()).unwrap())
     }
 
     /// Catches a failover or a shuffled context that counts as another request, and another row that counts as a retry.
@@ -104,10 +104,10 @@ mod tests {
     #[test]
     fn a_success_closes_only_earlier_failures() {
         let mut open = OpenFailures::default();
-        (1..=4).for_each(|ticket| open.add(of("{}"), ticket, 1..=ticket));
+        (1..=4).for_each(|position| open.add(of("{}"), position, 1..=position));
         assert_eq!(open.take_before(of("{}"), 3), [1, 2]);
 
-        (5..1000).for_each(|ticket| open.add(of("{}"), ticket, ticket - 4..=ticket));
+        (5..1000).for_each(|position| open.add(of("{}"), position, position - 4..=position));
         assert!(open.0.len() <= 10);
     }
 }

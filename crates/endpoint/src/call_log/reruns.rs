@@ -2,8 +2,8 @@
 //! ciphertext, signature or MAC.
 
 use keyrum_runtime::lock;
-use keyrum_server::decision::CallDecision;
 use keyrum_server::explain::rerun::Producer;
+use keyrum_types::{KeyId, key_arn};
 use serde_json::{Map, json};
 
 use super::{CallLog, LogState, LoggedCall, RerunInputs, RetainedCall};
@@ -30,14 +30,14 @@ impl CallLog {
         let log = lock(&self.0);
         let mut request = log.failed_requests.find(number)?.clone();
         let failed = log.call_numbered(number)?;
-        let decision = CallDecision::decode(&failed.decision).unwrap_or_default();
-        if let Some(failure) = decision.failure {
+        let facts = failed.facts.as_deref();
+        if let Some(failure) = facts.and_then(|facts| facts.rare().failure.as_deref()) {
             request.index = Some(failure.index);
-            request.caller = Some(failure.caller);
+            request.caller = Some(failure.caller.clone());
         }
 
         let principal = if request.caller.is_none() { log.principal_of(&failed.call) } else { None };
-        let candidates = log.producer_candidates(&failed.call, decision.key_arn.as_deref());
+        let candidates = log.producer_candidates(&failed.call, facts.and_then(|facts| facts.key).map(|key| key.id));
         drop(log);
 
         let (producers, producing_calls) = distinct_producers(candidates).into_iter().unzip();
@@ -49,11 +49,11 @@ impl LogState {
     /// Returns the principal that a node has found for the access key of `call` in any call.
     fn principal_of(&self, call: &LoggedCall) -> Option<String> {
         let mut same_key = self.retained.iter().rev().filter(|other| other.call.access_key == call.access_key);
-        same_key.find_map(|other| CallDecision::decode(&other.decision)).map(|decision| decision.principal)
+        same_key.find_map(|other| other.facts.as_ref()).map(|facts| facts.principal.clone())
     }
 
     /// Returns the last calls before `failed` that may have produced its input, newest first, and first those with its key.
-    fn producer_candidates(&self, failed: &LoggedCall, key_arn: Option<&str>) -> Vec<RetainedCall> {
+    fn producer_candidates(&self, failed: &LoggedCall, key_id: Option<KeyId>) -> Vec<RetainedCall> {
         let operations = match &*failed.operation {
             "Decrypt" | "ReEncrypt" => ENCRYPTING,
             "Verify" => &["Sign"],
@@ -65,8 +65,9 @@ impl LogState {
         };
         let producing = self.retained.iter().rev().filter(has_produced);
 
-        let key_id = key_arn.and_then(|arn| arn.rsplit('/').next());
-        let has_key = |retained: &&RetainedCall| key_id.is_some_and(|id| retained.decision_has(id));
+        let has_key = |retained: &&RetainedCall| {
+            retained.facts.as_ref().and_then(|facts| facts.output_key()).is_some_and(|key| Some(key.id) == key_id)
+        };
         let with_key = producing.clone().filter(has_key).take(CANDIDATES_MAX);
         let others = producing.take(CANDIDATES_MAX).filter(|retained| !has_key(retained));
         with_key.chain(others).cloned().collect()
@@ -80,7 +81,7 @@ fn distinct_producers(candidates: Vec<RetainedCall>) -> Vec<(Producer, LoggedCal
         if let Some(producer) = producer_of(&candidate)
             && producers.iter().all(|(known, _)| known.members != producer.members)
         {
-            producers.push((producer, candidate.decode()));
+            producers.push((producer, candidate.into_listed()));
         }
         if producers.len() == PRODUCERS_MAX {
             break;
@@ -90,9 +91,9 @@ fn distinct_producers(candidates: Vec<RetainedCall>) -> Vec<(Producer, LoggedCal
 }
 
 /// Returns the parameters of a call's output, if its key is known.
-fn producer_of(RetainedCall { call, decision, parameters, .. }: &RetainedCall) -> Option<Producer> {
-    let decision = CallDecision::decode(decision)?;
-    let arn = decision.destination_key_arn.or(decision.key_arn)?;
+fn producer_of(RetainedCall { call, facts, parameters, .. }: &RetainedCall) -> Option<Producer> {
+    let key = facts.as_ref()?.output_key()?;
+    let arn = key_arn(call.region.as_ref()?, key.account, key.id);
 
     let mut members = Map::from_iter([("KeyId".to_owned(), json!(arn))]);
     if ENCRYPTING.contains(&&*call.operation) {

@@ -133,7 +133,8 @@ impl LocalNodes {
         let mut context = root_context(&chosen.region, account, request);
         context.caller.conditions.insert(SEED_FILE.to_owned(), Vec::new());
         let (operation, custom_tags) = (OperationModel::of(SEALING), false);
-        chosen.node.call(operation, &context, validate::check_request(operation, request, custom_tags)?).await
+        let fields = validate::check_members(operation, request.members()?, request.protocol, custom_tags)?;
+        chosen.node.call(operation, &context, fields).await
     }
 
     /// Returns a ciphertext in the format of local-kms, which needs no material: the key's ARN after its length, and then

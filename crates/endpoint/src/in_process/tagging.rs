@@ -67,7 +67,7 @@ impl LocalNodes {
     }
 
     async fn write_key(&self, write: &KeyWrite, origin: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
-        self.respond_to_kms(OperationModel::of(write.operation), &write.request(origin), monitors).await
+        self.respond_to_kms(OperationModel::of(write.operation), &write.request(origin), None, monitors).await.response
     }
 
     /// Chooses a node and executes the request on it. A search fails over to another node if necessary.

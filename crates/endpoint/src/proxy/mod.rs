@@ -29,17 +29,19 @@ use http_body_util::BodyExt as _;
 use hyper::http::request::Parts;
 use keyrum_consensus::ReadMode;
 use keyrum_runtime::{Span, spawn};
+use keyrum_server::decision::{CallFacts, DECISION_HEADER};
 use keyrum_server::http::{IncomingRequest, Tls, cancellable};
 use keyrum_server::metrics::{self, RequestMetrics, RequestTimer};
 use keyrum_server::sigv4::SignatureClaim;
-use keyrum_server::{ApiAction, ApiError, ApiRequest, ApiService, FeedRecorder, RequestFeed, sts};
+use keyrum_server::{ApiAction, ApiError, ApiRequest, ApiService, CallOutcome, RequestFeed, sts};
 use keyrum_types::Region;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::api_faults::KeyAndCallerNames;
+use crate::call_log::BegunCall;
 use crate::console::ConsoleHandler;
-use crate::executor::{Executor, HttpResponse, Monitors};
+use crate::executor::{Executor, HttpResponse, Monitors, Reply};
 use crate::front_end::FrontEnd;
 use crate::hooks::{HookResponse, Hooks};
 use crate::request_headers::{request_span, time_left};
@@ -126,6 +128,7 @@ impl RemoteNodes {
     async fn send_to_region(
         &self,
         request: &ApiRequest<'_>,
+        call_number: Option<u64>,
         timer: &mut RequestTimer,
         span: &Span,
         monitors: &Monitors,
@@ -145,6 +148,7 @@ impl RemoteNodes {
                 && client_time_left.is_none();
         outgoing.parent_span = span.traceparent().and_then(|text| text.parse().ok());
         outgoing.is_logged = monitors.logs_calls;
+        outgoing.call_number = call_number;
         outgoing.default_read_mode = self.consistency;
 
         let attempts = Attempts {
@@ -184,41 +188,42 @@ impl RemoteNodes {
         Some(find_region(&regions, claim)?.region.clone())
     }
 
-    /// Adds a KMS request to the feed after no node has responded. The nodes list all others.
-    fn list_failure(
-        &self,
-        request: &ApiRequest<'_>,
-        error: &ApiError,
-        feed: Option<&RequestFeed>,
-        started_at: Instant,
-    ) {
-        if let Some(operation) = request.kms_operation()
-            && !console::is_page_read(operation, &request.http.parts)
-            && let Some(mut recorder) = FeedRecorder::begin(feed, operation, request.http)
-        {
-            if let Some(region) = self.region_of(request) {
-                recorder.set_region(&region);
-            }
-            recorder.end_at_endpoint(request, error, None, started_at.elapsed());
+    /// Reads the node's decision from the response to a logged call, and keeps it from the client.
+    fn take_facts(&self, response: &mut HttpResponse) -> Option<Arc<CallFacts>> {
+        let facts = CallFacts::in_headers(response.headers());
+        if !self.shares_decisions {
+            response.headers_mut().remove(&DECISION_HEADER);
         }
+        facts
     }
 }
 
 impl Executor for RemoteNodes {
-    async fn execute(&self, request: &ApiRequest<'_>, monitors: &Monitors) -> HttpResponse {
+    async fn execute<'r>(&self, request: &ApiRequest<'r>, logged: Option<BegunCall<'r>>, monitors: &Monitors) -> Reply {
         let (mut timer, started_at) = (start_timer(request), Instant::now());
+        let call_number = logged.map(|call| call.ticket.number);
         // Only KMS requests are traced.
         let span = request
             .kms_operation()
             .map_or_else(Span::default, |operation| request_span("endpoint", operation, request.http));
-        let response = self.send_to_region(request, &mut timer, &span, monitors).await;
-        let response = response.unwrap_or_else(|error| {
-            span.record_error(error.code, error.status >= 500);
-            self.list_failure(request, &error, monitors.feed.as_ref(), started_at);
-            request.error_response(&error)
-        });
+
+        let mut response = match self.send_to_region(request, call_number, &mut timer, &span, monitors).await {
+            Ok(response) => response,
+            Err(error) => {
+                span.record_error(error.code, error.status >= 500);
+                let response = request.error_response(&error);
+                // The nodes list the calls to which they have responded.
+                if let Some(feed) = monitors.feed_for(request) {
+                    let outcome = CallOutcome::new(self.region_of(request), Err(error));
+                    feed.add(request, call_number, &outcome, started_at.elapsed(), None);
+                }
+                response
+            }
+        };
         monitors.metrics.record_response(&timer, &response);
-        response
+
+        let facts = if monitors.logs_calls { self.take_facts(&mut response) } else { None };
+        Reply { response, facts }
     }
 
     async fn region(&self, request: &ApiRequest<'_>) -> Option<Region> {
@@ -264,10 +269,6 @@ impl Executor for RemoteNodes {
         };
         let poll = |node: Arc<Node>| async move { node.poll().await };
         Some(health::cluster_readiness(regions, poll).await)
-    }
-
-    fn shares_decision(&self, _: &ApiRequest<'_>) -> bool {
-        self.shares_decisions
     }
 
     fn console_feed(console: &dyn ConsoleHandler) -> RequestFeed {

@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::polling::PolledState;
 use super::timeouts::ProxyTimeouts;
 use crate::request_headers::{
-    CONSISTENCY_HEADER, CONSISTENCY_IS_DEFAULT_HEADER, DECLINE_HEADER, TIME_LEFT_HEADER, TRACEPARENT,
-    read_mode_header_value, remove_hop_by_hop,
+    CALL_NUMBER_HEADER, CONSISTENCY_HEADER, CONSISTENCY_IS_DEFAULT_HEADER, DECLINE_HEADER, TIME_LEFT_HEADER,
+    TRACEPARENT, read_mode_header_value, remove_hop_by_hop,
 };
 
 /// The address of one node, and how the proxy authenticates to it.
@@ -62,7 +62,7 @@ impl PartialEq for MutualTls {
 impl Eq for MutualTls {}
 
 /// The most headers that the proxy adds to a request.
-const ADDED_HEADERS_MAX: usize = 7;
+const ADDED_HEADERS_MAX: usize = 8;
 
 /// A client's request, and what the proxy adds to it. It can be sent to any number of nodes.
 #[derive(Clone)]
@@ -79,6 +79,8 @@ pub(super) struct OutgoingRequest<'a> {
     pub(super) may_generate_key_pair: bool,
     /// Whether the proxy logs the call, and so wants the node's decision.
     pub(super) is_logged: bool,
+    /// The call's number in that log.
+    pub(super) call_number: Option<u64>,
     /// Whether the node may decline a write, because another node can take over.
     pub(super) may_decline: bool,
 }
@@ -93,6 +95,7 @@ impl<'a> OutgoingRequest<'a> {
             only_resolves_names: false,
             may_generate_key_pair: false,
             is_logged: false,
+            call_number: None,
             may_decline: false,
         }
     }
@@ -129,6 +132,11 @@ impl<'a> OutgoingRequest<'a> {
         }
         if self.may_decline && !self.is_signed(DECLINE_HEADER.as_str()) {
             headers.insert(DECLINE_HEADER, HeaderValue::from_static("1"));
+        }
+        if let Some(number) = self.call_number
+            && !self.is_signed(CALL_NUMBER_HEADER.as_str())
+        {
+            headers.insert(CALL_NUMBER_HEADER, number.into());
         }
 
         // Forward the client's details. The node trusts them because of the proxy's certificate or token.

@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_state::{Family, Key, KeyRef, State, Transition};
-use keyrum_types::{AliasName, Origin, UnixMillis, alias_arn, key_arn};
+use keyrum_state::{Family, Key, KeyRef, State, Transition, grant_operations_for};
+use keyrum_types::{AliasName, MaterialId, Origin, UnixMillis, alias_arn, key_arn};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -184,6 +184,11 @@ fn rotation_days(state: &State, key: &Key) -> Option<u64> {
     Some(automatic.period.days().into())
 }
 
+/// Returns the material that a rotation in progress will make current.
+fn rotating_to(state: &State, key: &Key) -> Option<MaterialId> {
+    Some(state.rotation(key.reference())?.pending.as_ref()?.material.id)
+}
+
 /// Returns the IDs of the versions of a key's imported material whose bytes this Region lacks.
 fn needs_import(state: &State, key: &Key) -> Vec<String> {
     let pending = state.imports(key.reference()).and_then(|imports| imports.pending.as_ref());
@@ -192,6 +197,7 @@ fn needs_import(state: &State, key: &Key) -> Vec<String> {
 }
 
 fn key_row(state: &State, key: &Key) -> KeyRow {
+    let grant_operations = grant_operations_for(key.spec, key.usage);
     let details = json!({
         "account": key.account.to_string(),
         "aliases": aliases(state, key).map(AliasName::as_str).collect::<Vec<_>>(),
@@ -207,7 +213,11 @@ fn key_row(state: &State, key: &Key) -> KeyRow {
         "rotation_days": rotation_days(state, key),
         "tags": key.tags.len(),
         "needs_import": needs_import(state, key),
-        "family": state.family(key.reference()).map(|family| family_json(key, family)),
+        "materials": key.materials.len(),
+        "has_material": key.has_all_material(),
+        "rotating": rotating_to(state, key).is_some(),
+        "grant_operations": grant_operations.iter().map(|operation| operation.name()).collect::<Vec<_>>(),
+        "family": state.family(key.reference()).map(|family| family_json(state, key, family)),
     });
     let id = key.id.to_string();
     KeyRow { id, details }
@@ -215,9 +225,9 @@ fn key_row(state: &State, key: &Key) -> KeyRow {
 
 /// Returns this Region's view of a multi-Region key's family, as JSON: its members (the roster), the version of its
 /// shared properties (the stamp), and the stage of any move of the primary to another Region.
-fn family_json(key: &Key, family: &Family) -> Value {
-    let lacks_material =
-        |confirmed: &BTreeSet<_>| key.materials.iter().any(|material| !confirmed.contains(&material.id));
+fn family_json(state: &State, key: &Key, family: &Family) -> Value {
+    let needed = BTreeSet::from_iter(key.materials.iter().map(|material| material.id).chain(rotating_to(state, key)));
+    let lacks_material = |confirmed: &BTreeSet<MaterialId>| !needed.is_subset(confirmed);
     let members = family.roster.iter().map(
         |(region, entry)| json!({ "region": region.as_str(), "lacks_material": lacks_material(&entry.confirmed) }),
     );

@@ -1,40 +1,38 @@
-//! Carries a [`CallDecision`] from the node to the component that logs the call, in a response header.
+//! Carries a node's decision to another process, in a response header.
 //!
 //! Only a node of a test cluster sends the header, and only if one of these has asked for it:
 //!
-//! - The cluster's own endpoint, which authenticates as a proxy. It removes the header before it responds.
+//! - The cluster's own proxy, which authenticates as such. It removes the header before it responds.
 //! - A client that sends [`ASKS_DECISION_HEADER`], as the lab does, if the cluster accepts any credentials. Such a
 //!   client could act as any account's root user anyway.
 //!
-//! Every call of a test pays for the header, so a successful direct call has a short form, which is decoded only when
-//! somebody lists the calls: `MODE ACCOUNT KEY-ARN PRINCIPAL`, where the mode and the key may be `-`. All other calls
-//! have JSON. Neither form is a public interface.
+//! A successful direct call has a short form: `MODE ACCOUNT KEY-ARN PRINCIPAL`, where the mode and the key may be `-`.
+//! All other calls have a [`CallDecision`] in JSON. Neither form is a public interface, but a proxy and its nodes can
+//! have different versions during an upgrade.
+
+use std::sync::Arc;
 
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
-use keyrum_authz::VIA_SERVICE;
 use keyrum_consensus::ReadMode;
-use keyrum_state::Caller;
 use keyrum_types::{Region, key_arn};
-use serde_json::json;
 
-use super::{CallDecision, CallFacts, Denial, FailureContext};
-use crate::service_call::SOURCE_ARN;
+use super::{CallDecision, CallFacts};
 
-/// The response header with the record.
+/// The response header with the decision.
 pub static DECISION_HEADER: HeaderName = HeaderName::from_static("x-keyrum-decision");
 
-/// The request header that asks for the record. Its value is a [`Detail`].
+/// The request header that asks for the decision. Its value is a [`Detail`].
 pub static ASKS_DECISION_HEADER: HeaderName = HeaderName::from_static("x-keyrum-asks-decision");
 
 const NONE: &str = "-";
 
-/// How much of the record is wanted.
+/// How much of the decision is wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
     /// Everything but the denial. Explaining that can delay the response, which would distort the lab's measurements.
     Brief,
-    /// The whole record.
+    /// The whole decision.
     Full,
 }
 
@@ -55,54 +53,42 @@ impl Detail {
 }
 
 impl CallFacts {
-    /// Returns the value of [`DECISION_HEADER`].
-    pub fn encode(
-        &self,
-        region: &Region,
-        caller: &Caller,
-        denial: Option<Denial>,
-        failure: Option<Box<FailureContext>>,
-    ) -> HeaderValue {
-        if denial.is_none()
-            && failure.is_none()
-            && let Some(short) = self.short_form(region, caller)
-        {
+    /// Returns the value of [`DECISION_HEADER`] for a call in this Region.
+    pub fn encode(&self, region: &Region) -> HeaderValue {
+        if let Some(short) = self.short_form(region) {
             return short;
         }
-        let text = json!(CallDecision { failure, ..self.decision(region, caller, denial) }).to_string();
+        let decision = CallDecision { failure: self.rare().failure.clone(), ..self.to_decision(region) };
+        let text = serde_json::to_string(&decision).expect("a decision always serializes to JSON");
         // Only the conversion from bytes accepts characters outside ASCII.
         let bytes = text.replace('\x7f', "\\u007f").into_bytes();
         HeaderValue::try_from(bytes).expect("JSON escapes all other control characters")
     }
 
-    fn short_form(&self, region: &Region, caller: &Caller) -> Option<HeaderValue> {
-        let has = |key| caller.conditions.contains_key(key);
-        if self.is_lagging()
-            || self.role_from_url
-            || self.transient_key.is_some()
-            || self.material_version.is_some()
-            || self.destination_key.is_some()
-            || caller.undeclared_role().is_some()
-            || !caller.details.session_policies.is_empty()
-            || has(VIA_SERVICE)
-            || has(SOURCE_ARN)
-        {
+    fn short_form(&self, region: &Region) -> Option<HeaderValue> {
+        if self.rare.is_some() || self.is_lagging() || self.material_version.is_some() {
             return None;
         }
         let key = self.key.map(|key| key_arn(region, key.account, key.id));
         let words = [
             self.read_mode().map_or(NONE, ReadMode::name).as_bytes(),
-            &caller.account.digits(),
+            &self.account.digits(),
             key.as_deref().unwrap_or(NONE).as_bytes(),
-            caller.arn.as_bytes(),
+            self.principal.as_bytes(),
         ];
         HeaderValue::try_from(words.join(&b' ')).ok()
+    }
+
+    /// Returns the facts in the headers of another process's response.
+    pub fn in_headers(headers: &HeaderMap) -> Option<Arc<Self>> {
+        let decision = CallDecision::decode(headers.get(&DECISION_HEADER)?.as_bytes())?;
+        Self::from_decision(decision).map(Arc::new)
     }
 }
 
 impl CallDecision {
     /// Parses a value of [`DECISION_HEADER`].
-    pub fn decode(value: &[u8]) -> Option<Self> {
+    fn decode(value: &[u8]) -> Option<Self> {
         if value.starts_with(b"{") {
             return serde_json::from_slice(value).ok();
         }
@@ -117,7 +103,7 @@ impl CallDecision {
         })
     }
 
-    /// Removes the record from a response's headers, and returns it.
+    /// Removes the decision from a response's headers, and returns it.
     pub fn take_from(headers: &mut HeaderMap) -> Option<Self> {
         Self::decode(headers.remove(&DECISION_HEADER)?.as_bytes())
     }
@@ -126,34 +112,56 @@ impl CallDecision {
 #[cfg(test)]
 mod tests {
     use keyrum_service::UsedView;
-    use keyrum_state::{KeyRef, UNDECLARED_ROLE};
+    use keyrum_state::KeyRef;
 
     use super::*;
+    use crate::decision::{Denial, RareFacts};
 
-    /// Catches a fact that the short form loses, and a name that cannot be put into a header.
+    const KEY_ARN: &str = "arn:aws-cn:kms:cn-north-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab";
+
+    fn plain() -> CallFacts {
+        let account = "111122223333".parse().unwrap();
+        let id = "1234abcd-12ab-34cd-56ef-1234567890ab".parse().unwrap();
+        CallFacts {
+            principal: "arn:aws-cn:iam::111122223333:root".to_owned(),
+            account,
+            key: Some(KeyRef { account, id }),
+            view: Some(UsedView::Read(ReadMode::Lease)),
+            material_version: None,
+            rare: None,
+        }
+    }
+
+    fn encoded(facts: &CallFacts) -> HeaderValue {
+        facts.encode(&"cn-north-1".parse().unwrap())
+    }
+
+    /// Catches a fact that a form loses, and a name that cannot be put into a header.
     #[test]
     fn both_forms_round_trip() {
-        let (region, account) = ("cn-north-1".parse().unwrap(), "111122223333".parse().unwrap());
-        let id = "1234abcd-12ab-34cd-56ef-1234567890ab".parse().unwrap();
-        let (key, root) = (Some(KeyRef { account, id }), Caller::root(&region, account));
-        let mut callers = vec![root; 6];
-        for (caller, name) in callers.iter_mut().zip([VIA_SERVICE, SOURCE_ARN, UNDECLARED_ROLE]) {
-            caller.conditions.insert(name.to_owned(), vec!["x".to_owned()]);
+        let name = || Some("x".to_owned());
+        let with = |rare| CallFacts { rare: Some(Box::new(rare)), ..plain() };
+        for facts in [
+            plain(),
+            CallFacts { key: None, view: None, ..plain() },
+            CallFacts { view: Some(UsedView::Lag), ..plain() },
+            CallFacts { material_version: Some(2), ..plain() },
+            CallFacts { principal: "user/a \u{e9}".to_owned(), ..plain() },
+            CallFacts { principal: "user/\r\n\x7f".to_owned(), ..plain() },
+            with(RareFacts { undeclared_role: name(), has_session_policy: true, ..RareFacts::default() }),
+            with(RareFacts { via_service: name(), source_arn: name(), ..RareFacts::default() }),
+            with(RareFacts { destination_key: plain().key, role_from_url: true, ..RareFacts::default() }),
+            with(RareFacts { denial: Some(Denial::default()), ..RareFacts::default() }),
+        ] {
+            let headers = HeaderMap::from_iter([(DECISION_HEADER.clone(), encoded(&facts))]);
+            assert_eq!(CallFacts::in_headers(&headers).as_deref(), Some(&facts));
         }
-        callers[3].arn += "/a \u{e9}";
-        callers[4].arn += "\r\n\x7f";
-        for caller in &callers {
-            for (key, destination_key, view, role_from_url) in [
-                (None, None, None, false),
-                (None, None, None, true),
-                (key, None, Some(UsedView::Read(ReadMode::Lease)), false),
-                (key, None, Some(UsedView::Lag), false),
-                (key, key, None, false),
-            ] {
-                let facts = CallFacts { key, destination_key, view, role_from_url, ..CallFacts::default() };
-                let decoded = CallDecision::decode(facts.encode(&region, caller, None, None).as_bytes());
-                assert_eq!(decoded, Some(facts.decision(&region, caller, None)));
-            }
-        }
+    }
+
+    /// Catches a short form that the proxy of an earlier release could not read.
+    #[test]
+    fn the_short_form_is_the_released_one() {
+        let expected = format!("lease 111122223333 {KEY_ARN} arn:aws-cn:iam::111122223333:root");
+        assert_eq!(encoded(&plain()).to_str().unwrap(), expected);
     }
 }

@@ -34,6 +34,9 @@ pub struct Explanation {
     /// What the verdict does not cover, although it can decide a real request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_evaluated: Vec<String>,
+    /// For a request that sets a key policy, the actions with which the caller could not read the key afterwards.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub denied_afterwards: Vec<String>,
     /// The new primary Region of UpdatePrimaryRegion, if it has yet to evaluate its part of the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pending_region: Option<Region>,

@@ -9,6 +9,7 @@
 pub(crate) mod denied;
 mod dry_run;
 mod explanation;
+mod new_policy;
 mod new_primary;
 mod not_evaluated;
 mod other_services;
@@ -20,7 +21,7 @@ use std::collections::BTreeMap;
 
 use keyrum_authz::VIA_SERVICE;
 use keyrum_consensus::ReadMode;
-use keyrum_service::Service;
+use keyrum_service::{Service, ServiceError, check_state, named_key};
 use keyrum_state::{Caller, Key, UNDECLARED_ROLE};
 use keyrum_types::{AccountId, PrincipalError, PrincipalName, Region, account_id_of};
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,7 @@ use self::dry_run::{DryRunResult, dry_run, dry_run_context};
 pub use self::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
 use crate::admin::identities::identity_of;
 use crate::client_context::{ClientCondition, is_network_key, values_in};
+use crate::operations::api_error;
 use crate::protocol::model::OperationModel;
 use crate::service_call::ServiceCall;
 use crate::{ApiAction, ApiService};
@@ -148,6 +150,10 @@ pub(crate) async fn explain_question(service: &Service, question: Question) -> R
     explanation.not_evaluated = not_evaluated::list(service, &question, &caller, &explanation).await;
     if dry_run_result.outcome.is_ok() {
         new_primary::mark_pending(&mut explanation);
+        if let (ApiAction::Kms(operation), Some(request)) = (action, &explanation.request) {
+            let now = service.group().shifted_now();
+            explanation.denied_afterwards = new_policy::denied_reads(&state, &caller, now, operation, request);
+        }
     }
     Ok(explanation)
 }
@@ -164,12 +170,25 @@ async fn evaluate_kms(
     let request = Value::Object(builder.build(question, caller).await?);
 
     let context = dry_run_context(caller.clone());
-    let result = if question.as_new_primary {
+    let mut result = if question.as_new_primary {
         new_primary::dry_run(service, operation, &context, &request).await?
     } else {
         dry_run(service, operation, &context, request.to_string().as_bytes()).await
     };
+
+    // Without a ciphertext, a dry run ends after authorization. A real request would go on to the key's state.
+    if result.outcome.is_ok() && request.get("DryRunModifiers") != question.request.get("DryRunModifiers") {
+        let checked = check_key_states(state, caller.account, &request);
+        result.outcome = checked.map_err(|error| api_error(service, &context, operation.name, error));
+    }
     Ok((request, result))
+}
+
+/// Checks that the keys of a Decrypt or ReEncrypt request are in a state that allows their use.
+fn check_key_states(state: &keyrum_state::State, account: AccountId, request: &Value) -> Result<(), ServiceError> {
+    let names = ["KeyId", "SourceKeyId", "DestinationKeyId"].into_iter().filter_map(|member| request[member].as_str());
+    let mut keys = names.filter_map(|name| state.key(named_key(state, account, name)?));
+    keys.try_for_each(|key| check_state(state, key))
 }
 
 /// Finds an operation of any service by name, ignoring case and hyphens. The name may have its service's prefix.

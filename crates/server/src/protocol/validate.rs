@@ -30,22 +30,23 @@ pub fn check<'a>(operation: &OperationModel, body: &'a [u8]) -> Result<Fields<'a
     Validator::new(Protocol::Json).check_input(operation.input, Protocol::Json.parse_object(body)?)
 }
 
-/// Validates like [`check`]. If `custom_tags` is set, the operations that set tags accept LocalStack's tag for a key's
+/// Validates a request's parsed members like [`check`]. If `custom_tags` is set, the operations that set tags accept LocalStack's tag for a key's
 /// material. That tag's value may be a whole private key, so it is exempt from the constraints on tag values.
-pub fn check_request<'a>(
+pub fn check_members<'a>(
     operation: &OperationModel,
-    request: &ApiRequest<'a>,
+    members: Members<'a>,
+    protocol: Protocol,
     custom_tags: bool,
 ) -> Result<Fields<'a>, ApiError> {
     let allows_material =
         custom_tags && matches!(operation.id, Operation::CreateKey | Operation::ReplicateKey | Operation::TagResource);
-    let validator = Validator { allows_material, ..Validator::new(request.protocol) };
-    validator.check_input(operation.input, request.members()?.into_owned())
+    let validator = Validator { allows_material, ..Validator::new(protocol) };
+    validator.check_input(operation.input, members)
 }
 
 /// Validates a request of another API than KMS against the structure `input`.
 pub(crate) fn check_input<'a>(input: ShapeId, request: &ApiRequest<'a>) -> Result<Fields<'a>, ApiError> {
-    Validator::new(request.protocol).check_input(input, request.members()?.into_owned())
+    Validator::new(request.protocol).check_input(input, request.members()?)
 }
 
 struct Validator {

@@ -47,7 +47,7 @@ use std::borrow::Cow;
 
 use std::cell::RefCell;
 
-use keyrum_service::{Secret, SelectedRole, is_unverified_token, undeclared_role_of};
+use keyrum_service::{Secret, SelectedRole, is_unverified_token};
 use keyrum_sigv4::date::{self, as_str};
 use keyrum_sigv4::{
     CanonicalRequest, SignedHeaders, SigningKeyCache, canonical_path, hex, sha256, string_to_sign, unhex,
@@ -275,11 +275,6 @@ impl SignatureClaim<'_> {
             Err(CredentialError::MadeUp) if accepts_any => Ok(None),
             lookup => Ok(Some(lookup?.caller)),
         }
-    }
-
-    /// Returns the role's ARN, if the session token belongs to a session of an undeclared role.
-    pub fn undeclared_role(&self) -> Option<String> {
-        undeclared_role_of(self.token()?)
     }
 
     /// Performs the checks that need no secret: the claim is complete, its time is valid, and it covers all required

@@ -37,6 +37,14 @@ impl SavedCaller {
         Some(Self { caller, details })
     }
 
+    /// Returns roughly how much memory the caller takes, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let Self { caller, details } = self;
+        let conditions = caller.conditions.iter().flat_map(|(key, values)| values.iter().chain([key]));
+        let texts = conditions.chain(&details.session_policies).chain(&details.user_agent).chain([&caller.arn]);
+        size_of::<Self>() + texts.map(|text| size_of::<String>() + text.len()).sum::<usize>()
+    }
+
     /// Returns the caller that the same client would be in another Region.
     #[must_use]
     pub fn moved(&self, from: &Region, to: &Region, context: &[ClientCondition]) -> Self {

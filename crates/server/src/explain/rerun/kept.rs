@@ -18,7 +18,7 @@ pub fn members_to_keep(request: &ApiRequest<'_>) -> Option<Map<String, Value>> {
     if request.http.body.len() > BODY_BYTES_MAX {
         return None;
     }
-    without_secrets(request.kms_operation()?, &*request.members().ok()?)
+    without_secrets(request.kms_operation()?, &request.members().ok()?)
 }
 
 /// Returns a request's members, in which zeros replace each plaintext. Returns `None` for a request that has key
