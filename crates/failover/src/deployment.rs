@@ -3,7 +3,7 @@
 //! For example, a state attaches a policy to a role that no file defines, and replicates a bucket to a Region without
 //! keys. The deployment then has a placeholder for that role, and a state for that Region.
 
-use keyrum_state::{Stacks, State};
+use keyrum_state::{EntryKind, Stacks, State};
 use keyrum_types::Region;
 
 use crate::copies::graph::CopyGraph;
@@ -110,7 +110,7 @@ fn sort<'n>(notes: &'n [Note], stacks: &'n Stacks) -> Sorted<'n> {
     let mut detached = Vec::new();
     let mut stored_copies = Vec::new();
     let mut listed = Vec::new();
-    let loaded = stacks.iter().filter(|entry| !Note::is_entry(entry) && !entry.logical_id.is_empty());
+    let loaded = stacks.iter().filter(|entry| entry.kind() == EntryKind::Resource && !entry.logical_id.is_empty());
     let mut resources = Vec::from_iter(loaded.flat_map(|entry| [&entry.logical_id, &entry.arn]));
     for note in notes {
         match note {

@@ -4,17 +4,14 @@
 //! For example, a template's custom resource calls ReplicateKey. Keyrum does not run it, so the key has no replica. The
 //! loader leaves a [`Gap`], and the check reports the key as unchecked instead of broken.
 //!
-//! Each note is stored as JSON in an entry of the stacks' inventory, [`Stacks`], whose name starts with `note:` instead
-//! of `arn:`. Notes are therefore replicated, and follow restarts, resets and backups, without a format of their own.
+//! Each note is stored as JSON in an entry of the stacks' inventory, [`Stacks`]. Notes are therefore replicated, and
+//! follow restarts, resets and backups, without a format of their own.
 
-use keyrum_state::{StackResource, Stacks};
+use keyrum_state::{EntryKind, StackResource, Stacks};
 use keyrum_types::{AccountId, Region};
 use serde::{Deserialize, Serialize};
 
 use crate::consumer::Consumer;
-
-/// The start of the name of a note's entry.
-const ENTRY_PREFIX: &str = "note:";
 
 /// The reason of the gap of a plan whose policies may differ after its apply.
 pub const PREDICTED_POLICIES: &str = "the plan does not show what functions or dynamic blocks add to its policies";
@@ -278,41 +275,32 @@ impl Note {
     /// Returns the entries that store the notes of one top-level stack, which `root` identifies by its name, Region and
     /// account.
     pub fn entries(root: &(String, Region, AccountId), notes: &[Self]) -> Vec<StackResource> {
-        let (stack, region, account) = root;
-        let entry = |(index, note): (usize, &Self)| StackResource {
-            arn: format!("{ENTRY_PREFIX}{region}:{account}:{stack}:{index:06}"),
-            stack: stack.clone(),
-            root: Some(root.clone()),
-            parts: [serde_json::to_string(note).expect("a note has only text keys")].into(),
-            ..StackResource::default()
+        let entry = |(index, note): (usize, &Self)| {
+            StackResource::note_entry(root, index, serde_json::to_string(note).expect("a note has only text keys"))
         };
         notes.iter().enumerate().map(entry).collect()
     }
 
-    /// Returns whether an entry of the stacks' inventory stores a note instead of a resource.
-    pub fn is_entry(entry: &StackResource) -> bool {
-        entry.arn.starts_with(ENTRY_PREFIX)
-    }
-
-    /// Returns the note that an entry stores. One that only a later version can read becomes a gap.
-    pub fn of_entry(entry: &StackResource) -> Self {
-        let note = entry.parts.first().and_then(|json| serde_json::from_str(json).ok());
+    /// Returns the note that an entry stores, unless the entry is of another kind. A note that only a later version can
+    /// read becomes a gap.
+    pub fn of_entry(entry: &StackResource) -> Option<Self> {
+        let EntryKind::Note { json } = entry.kind() else { return None };
         let gap = |reason| Gap::new(&entry.stack, GapKind::Permissions, reason);
-        match note {
-            Some(Self::PredictedPolicies) => {
+        let note = match serde_json::from_str(json) {
+            Ok(Self::PredictedPolicies) => {
                 let gap = gap(format!("{}: {PREDICTED_POLICIES}", entry.stack));
                 Self::Gap(Gap { cause: GapCause::KnownAfterApply, ..gap })
             }
-            Some(note) => note,
-            None => {
+            Ok(note) => note,
+            Err(_) => {
                 Self::Gap(gap(format!("A later version of Keyrum loaded {}, and left a note about it", entry.stack)))
             }
-        }
+        };
+        Some(note)
     }
 
     /// Returns the notes in an inventory.
     pub fn all_in(stacks: &Stacks) -> impl Iterator<Item = Self> {
-        let is_note = |entry: &&StackResource| Self::is_entry(entry) && entry.account_of_role_entry().is_none();
-        stacks.iter().filter(is_note).map(Self::of_entry)
+        stacks.iter().filter_map(Self::of_entry)
     }
 }

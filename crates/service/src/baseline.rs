@@ -15,7 +15,7 @@
 //! The digests are not cryptographic, and anyone who can read the state can read them. Never define a property with a
 //! secret value.
 //!
-//! The baseline is part of the record of stacks, whose entries every release stores without interpreting them. The
+//! The baseline is part of the stacks' inventory, whose entries every release stores without interpreting them. The
 //! names of resources and properties are stored, so they must never change.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_authz::canonical_json;
-use keyrum_state::{Feature, StackResource, State};
+use keyrum_state::{EntryKind, Feature, StackResource, State};
 use keyrum_types::binary;
 use twox_hash::XxHash3_128;
 
@@ -36,12 +36,6 @@ pub const DEFINITION: &str = "definition";
 
 /// The source that is given if any file defines the property's resource.
 pub const ITS_DEFINITION: &str = "its definition";
-
-/// The start of the `arn` of each entry that stores a resource's digests.
-const ENTRY_PREFIX: &str = "keyrum-baseline:";
-
-/// The start of the `arn` of each entry that marks a resource as in doubt. It has no digests.
-const DOUBT_PREFIX: &str = "keyrum-baseline:in doubt ";
 
 /// The digest of a property that a start may have changed, but has not finished.
 const PENDING: &str = "pending";
@@ -99,7 +93,7 @@ impl Definition {
 
     /// Sets a property to all the properties of another definition.
     pub(crate) fn include(&mut self, property: &str, other: &Self) {
-        self.set(property, stored_form(&other.digests));
+        self.set(property, encode(&other.digests));
     }
 }
 
@@ -180,7 +174,15 @@ impl Baseline {
         given: BTreeSet<String>,
         scope: UpdateScope,
     ) -> Self {
-        let earlier = state.stacks().iter().filter_map(parse_entry).collect();
+        let mut earlier = BTreeMap::new();
+        for entry in state.stacks().iter() {
+            if let EntryKind::Baseline { resource, digests } = entry.kind()
+                && let Some(digests) = decode(digests)
+            {
+                earlier.insert(resource.to_owned(), digests);
+            }
+        }
+
         Self {
             scope,
             earlier,
@@ -196,12 +198,10 @@ impl Baseline {
 
     /// Returns the resources that are in doubt.
     pub(crate) fn doubts_in(state: &State) -> impl Iterator<Item = &str> {
-        state.stacks().iter().filter_map(|entry| entry.arn.strip_prefix(DOUBT_PREFIX))
-    }
-
-    /// Returns whether an entry of the record of stacks belongs to the baseline.
-    pub fn is_entry(entry: &StackResource) -> bool {
-        entry.arn.starts_with(ENTRY_PREFIX)
+        state.stacks().iter().filter_map(|entry| match entry.kind() {
+            EntryKind::Doubt { resource } => Some(resource),
+            _ => None,
+        })
     }
 
     /// Returns which differences this start resolves.
@@ -351,11 +351,12 @@ impl Baseline {
 
         let mut entries = Vec::new();
         for (resource, is_open) in doubts {
-            let arn = format!("{DOUBT_PREFIX}{resource}");
-            entries.push((arn.clone(), is_open.then(|| StackResource { arn, ..StackResource::default() })));
+            let entry = StackResource::doubt_entry(&resource);
             if is_open {
+                entries.push((entry.arn.clone(), Some(entry)));
                 self.stored_doubts.insert(resource);
             } else {
+                entries.push((entry.arn, None));
                 self.stored_doubts.remove(&resource);
             }
         }
@@ -417,12 +418,12 @@ impl Baseline {
     }
 
     async fn store(&mut self, log: &LogClient, mut all: BTreeMap<String, Digests>) -> Result<(), ServiceError> {
-        // A Region that an old node still holds back has no record.
+        // A Region that an old node still holds back has no inventory.
         if !log.has_feature(Feature::Stacks) {
             return Ok(());
         }
         all.retain(|resource, digests| self.stored(resource) != Some(&*digests));
-        let entries = all.iter().map(|(resource, digests)| entry_of(resource, digests));
+        let entries = all.iter().map(|(resource, digests)| StackResource::baseline_entry(resource, encode(digests)));
         log.record_stack_entries(entries.map(|entry| (entry.arn.clone(), Some(entry))).collect()).await?;
         self.written.append(&mut all);
         Ok(())
@@ -432,7 +433,8 @@ impl Baseline {
 /// The stored form of a resource's digests: their values by property, grouped by their sources.
 type StoredDigests = BTreeMap<String, BTreeMap<String, String>>;
 
-fn stored_form(digests: &Digests) -> String {
+/// Returns the text in which an entry of the inventory stores digests: Base64 of their binary form.
+fn encode(digests: &Digests) -> String {
     let mut stored = StoredDigests::new();
     for (property, Digest { value, sources }) in digests {
         stored.entry(sources.to_string()).or_default().insert(property.clone(), value.clone());
@@ -442,15 +444,9 @@ fn stored_form(digests: &Digests) -> String {
     STANDARD.encode(bytes)
 }
 
-fn entry_of(resource: &str, digests: &Digests) -> StackResource {
-    let parts = [stored_form(digests)].into();
-    StackResource { arn: format!("{ENTRY_PREFIX}{resource}"), parts, ..StackResource::default() }
-}
-
-/// Returns the resource and the digests of an entry, unless it is of another kind.
-fn parse_entry(entry: &StackResource) -> Option<(String, Digests)> {
-    let resource = entry.arn.strip_prefix(ENTRY_PREFIX)?;
-    let bytes = STANDARD.decode(entry.parts.first()?.as_bytes()).ok()?;
+/// Reverses [`encode`]. Returns `None` if the text is corrupt.
+fn decode(text: &str) -> Option<Digests> {
+    let bytes = STANDARD.decode(text).ok()?;
     let (stored, _) = binary::decode_prefix::<StoredDigests>(&bytes).ok()?;
 
     let mut digests = Digests::new();
@@ -458,7 +454,7 @@ fn parse_entry(entry: &StackResource) -> Option<(String, Digests)> {
         let sources = Arc::<str>::from(sources);
         digests.extend(values.into_iter().map(|(name, value)| (name, Digest { value, sources: sources.clone() })));
     }
-    Some((resource.to_owned(), digests))
+    Some(digests)
 }
 
 #[cfg(test)]
@@ -473,7 +469,7 @@ mod tests {
         }
         Baseline {
             scope,
-            earlier: stored.iter().filter_map(|(name, digests)| parse_entry(&entry_of(name, digests))).collect(),
+            earlier: stored.iter().map(|(name, digests)| (name.clone(), decode(&encode(digests)).unwrap())).collect(),
             written: BTreeMap::new(),
             defined: [("r".to_owned(), definition)].into(),
             given: [source.to_owned()].into(),

@@ -26,7 +26,6 @@ use keyrum_types::{
 use tokio::sync::Mutex;
 
 use crate::CUSTOM_MATERIAL_TAG;
-use crate::baseline::Baseline;
 use crate::bulk_load::{PROPOSAL_BATCH_SIZE, empty_state};
 use crate::secrets::key_name;
 use crate::{AuditTrace, ReplicateKeyInput, RequestContext, Service, ServiceError};
@@ -371,13 +370,13 @@ impl Service {
         self.log().propose(&context, command).await.map(drop)
     }
 
-    /// Makes `stacks` the Region's record, apart from the entries of its [`Baseline`]. If this node has it already,
+    /// Makes `stacks` the Region's inventory, apart from the entries of its baseline. If this node has it already,
     /// there is no log entry.
     pub async fn record_stacks(&self, stacks: &Stacks) -> Result<(), ServiceError> {
         let recorded = self.group().state().stacks().clone();
         let mut differing = Vec::from_iter(stacks.iter().filter(|new| recorded.get(&new.arn) != Some(new)));
         differing.extend(recorded.iter().filter(|old| stacks.get(&old.arn).is_none()));
-        differing.retain(|entry| !Baseline::is_entry(entry));
+        differing.retain(|entry| !entry.kind().is_in_baseline());
 
         let changes = differing.into_iter().map(|entry| (entry.arn.clone(), stacks.get(&entry.arn).cloned()));
         self.log().record_stack_entries(changes.collect()).await

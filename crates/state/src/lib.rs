@@ -83,7 +83,7 @@ pub use data::last_use::{KeyUse, LastUse};
 pub use data::managed_policy::{IamSettings, ManagedPolicy, PolicyArn, PolicyVersion};
 pub use data::organization::{ControlPolicy, ORGANIZATION_BYTES_MAX, Organization};
 pub use data::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
-pub use data::stack::{AmbiguousName, StackResource, Stacks};
+pub use data::stack::{AmbiguousName, EntryKind, StackResource, Stacks};
 pub use data::stored_policy::{POLICY_NAME, StoredPolicy};
 pub use dedup::{NODES_MAX, OUTCOMES_PER_NODE_BYTES_MAX, REQUESTS_PER_NODE_MAX, WINDOWS_MAX};
 pub use digest::Digest;

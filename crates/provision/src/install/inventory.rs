@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use keyrum_control::failover::Note;
 use keyrum_service::baseline::{Baseline, UpdateScope};
 use keyrum_state::{StackResource, Stacks};
 
@@ -55,7 +54,7 @@ impl Inventory {
         let updates_all = baseline.scope() == UpdateScope::Everything;
         let wanted = regions.with_actual_arns(&ownership::wanted_entries(description));
         let recorded = regions.inventory();
-        let (notes, resources): (Vec<_>, Vec<_>) = recorded.iter().cloned().partition(Note::is_entry);
+        let (notes, resources): (Vec<_>, Vec<_>) = recorded.iter().cloned().partition(|entry| entry.kind().is_note());
         let notes = StoredNotes::new(notes, catalog);
         let earlier = complete(resources.into(), regions, catalog, &wanted, notice).await;
 
@@ -105,7 +104,8 @@ impl Inventory {
 
     /// Replaces the notes about empty files and mentioned roles, in a start that loads no stack.
     pub(super) async fn renew_notes(catalog: &Catalog, regions: &Regions<'_>) -> Result<(), String> {
-        let (old, resources): (Vec<_>, Vec<_>) = regions.inventory().iter().cloned().partition(Note::is_entry);
+        let (old, resources): (Vec<_>, Vec<_>) =
+            regions.inventory().iter().cloned().partition(|entry| entry.kind().is_note());
         let may_change = false;
         let new = StoredNotes::new(old.clone(), catalog).at_begin(catalog, may_change);
         if Stacks::from(new.clone()).iter().eq(&old) {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_service::Service;
-use keyrum_service::baseline::Baseline;
 use keyrum_state::{FEATURE_LEVEL_SUPPORTED, Identity, Key, KeyRef, StackResource, Stacks, State};
 use keyrum_types::{AliasName, Arn, Region, Resource, partition_of};
 use tokio::time::{Instant, sleep};
@@ -145,7 +144,7 @@ impl<'a> Regions<'a> {
         // The home Region comes last, so that its entry for an ARN replaces the others.
         let states = self.states.values().map(Arc::as_ref).chain([self.home_state()]);
         let entries = states.flat_map(|state| state.stacks().iter());
-        let resources = Vec::from_iter(entries.filter(|entry| !Baseline::is_entry(entry)).cloned());
+        let resources = Vec::from_iter(entries.filter(|entry| !entry.kind().is_in_baseline()).cloned());
         self.with_actual_arns(&resources.into())
     }
 

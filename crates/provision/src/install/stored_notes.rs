@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_control::failover::{Gap, GapKind, Note};
-use keyrum_state::{StackResource, Stacks};
+use keyrum_state::{EntryKind, StackResource, Stacks};
 use keyrum_types::{AccountId, Arn};
 
 use crate::catalog::{Catalog, RootStack, StackFormat};
@@ -45,17 +45,17 @@ impl StoredNotes {
         for entry in earlier.iter().cloned() {
             // The roles of an account stay as earlier files described them, until other files define any there, or
             // replace mere mentions with their own.
-            if let Some(account) = entry.account_of_role_entry() {
-                let is_described = catalog.role_entries.iter().any(|new| new.account_of_role_entry() == Some(account));
+            if let EntryKind::Roles(account) = entry.kind() {
+                let is_described = catalog.role_entries.iter().any(|new| new.kind() == EntryKind::Roles(account));
                 if !today.defines_roles_in(account) && (earlier.defines_roles_in(account) || !is_described) {
                     notes.of_other_stacks.push(entry);
                 }
                 continue;
             }
-            let Some(root) = entry.root.clone() else {
+            let (Some(root), Some(note)) = (entry.root.clone(), Note::of_entry(&entry)) else {
                 continue;
             };
-            match Note::of_entry(&entry) {
+            match note {
                 // It describes nothing that the cluster has, so only today's files can renew it.
                 Note::EmptyFile(_) => {}
                 _ if !catalog.has_root_stack(&root) => notes.of_other_stacks.push(entry),

@@ -10,12 +10,13 @@ use keyrum_types::{AccountId, Arn, IamName, KeyId, PrincipalError, PrincipalName
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
 
-/// A key, alias, role, user or managed policy that belongs to a stack.
+/// An entry of the inventory: a key, alias, role, user or managed policy that belongs to a stack, or another
+/// [kind](EntryKind) of entry.
 ///
 /// Stored: the order and types of the fields are the format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StackResource {
-    /// The ARN, which identifies the record.
+    /// The ARN, which identifies the entry.
     pub arn: String,
     /// The name of the stack. It is empty if the resource dates from a version that recorded no stacks.
     pub stack: String,
@@ -84,11 +85,97 @@ impl AmbiguousName {
     }
 }
 
-/// The start of the names of the entries that say which roles the seed files admit. The entry `PREFIX:ACCOUNT` means
-/// that the files define a role in that account, and `PREFIX:ACCOUNT:NAME` that they only mention that role.
+/// What an entry of the inventory describes.
+///
+/// Every entry is stored as a [`StackResource`], which every release replicates without interpreting it. An entry that
+/// is no resource has a prefixed name in place of the ARN, and at most one detail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EntryKind<'e> {
+    /// A resource of a stack.
+    Resource,
+    /// A note for the failover check, named `note:REGION:ACCOUNT:STACK:INDEX`.
+    Note {
+        /// The note's contents.
+        json: &'e str,
+    },
+    /// A note about the roles of an account. `note:roles:ACCOUNT` means that the seed files define a role there, and
+    /// `note:roles:ACCOUNT:NAME` that they only mention that role.
+    Roles(AccountId),
+    /// The properties that the files last gave a resource, named `keyrum-baseline:RESOURCE`.
+    Baseline {
+        /// The resource's name in the baseline.
+        resource: &'e str,
+        /// The encoded digests of its properties.
+        digests: &'e str,
+    },
+    /// The mark of a resource whose difference from its file the API need not have caused, named
+    /// `keyrum-baseline:in doubt RESOURCE`.
+    Doubt {
+        /// The resource's name in the baseline.
+        resource: &'e str,
+    },
+}
+
+const NOTE_PREFIX: &str = "note:";
 const ROLES_PREFIX: &str = "note:roles:";
+const BASELINE_PREFIX: &str = "keyrum-baseline:";
+const DOUBT_PREFIX: &str = "keyrum-baseline:in doubt ";
+
+impl EntryKind<'_> {
+    /// Returns whether the loader of seed files left the entry as a note of either kind.
+    pub fn is_note(self) -> bool {
+        matches!(self, Self::Note { .. } | Self::Roles(_))
+    }
+
+    /// Returns whether the entry belongs to the baseline, against which a start finds edits.
+    pub fn is_in_baseline(self) -> bool {
+        matches!(self, Self::Baseline { .. } | Self::Doubt { .. })
+    }
+}
 
 impl StackResource {
+    /// Returns what this entry describes.
+    pub fn kind(&self) -> EntryKind<'_> {
+        let detail = self.parts.first().map_or("", String::as_str);
+
+        // Each longer prefix is tested before the one that it extends.
+        if let Some(rest) = self.arn.strip_prefix(ROLES_PREFIX)
+            && let Some(Ok(account)) = rest.split(':').next().map(str::parse)
+        {
+            EntryKind::Roles(account)
+        } else if self.arn.starts_with(NOTE_PREFIX) {
+            EntryKind::Note { json: detail }
+        } else if let Some(resource) = self.arn.strip_prefix(DOUBT_PREFIX) {
+            EntryKind::Doubt { resource }
+        } else if let Some(resource) = self.arn.strip_prefix(BASELINE_PREFIX) {
+            EntryKind::Baseline { resource, digests: detail }
+        } else {
+            EntryKind::Resource
+        }
+    }
+
+    /// Returns the entry for one note of a top-level stack, which `root` identifies by its name, Region and account.
+    pub fn note_entry(root: &(String, Region, AccountId), index: usize, json: String) -> Self {
+        let (stack, region, account) = root;
+        Self {
+            arn: format!("{NOTE_PREFIX}{region}:{account}:{stack}:{index:06}"),
+            stack: stack.clone(),
+            root: Some(root.clone()),
+            parts: [json].into(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the entry for the encoded digests of a resource's properties.
+    pub fn baseline_entry(resource: &str, digests: String) -> Self {
+        Self { arn: format!("{BASELINE_PREFIX}{resource}"), parts: [digests].into(), ..Self::default() }
+    }
+
+    /// Returns the entry that marks a resource as in doubt.
+    pub fn doubt_entry(resource: &str) -> Self {
+        Self { arn: format!("{DOUBT_PREFIX}{resource}"), ..Self::default() }
+    }
+
     /// Returns the entries for the roles of an account that the seed files only mention, and for whether they define
     /// other ones.
     pub fn role_entries<'n>(
@@ -102,14 +189,9 @@ impl StackResource {
         }
         names.into_iter().map(|arn| Self { arn, ..Self::default() }).collect()
     }
-
-    /// Returns the account of one of the [`role_entries`](Self::role_entries), or `None` for any other entry.
-    pub fn account_of_role_entry(&self) -> Option<AccountId> {
-        self.arn.strip_prefix(ROLES_PREFIX)?.split(':').next()?.parse().ok()
-    }
 }
 
-/// The resources of all stacks, in all Regions.
+/// The *inventory*: the resources of all stacks, in all Regions.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<StackResource>", into = "Vec<StackResource>")]
 pub struct Stacks(Map<String, StackResource>);
@@ -259,6 +341,43 @@ impl Stacks {
         match self.expand(PrincipalName::Role(role.clone()), arns)? {
             PrincipalName::Role(role) => Ok(role),
             other => Err(PrincipalError::Invalid(other.to_string())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a change to the stored names, and a prefix that hides a longer one.
+    #[test]
+    fn each_kind_of_entry_keeps_its_stored_name() {
+        let account: AccountId = "111122223333".parse().unwrap();
+        let root = ("app".to_owned(), "us-east-1".parse().unwrap(), account);
+        let roles = StackResource::role_entries(account, true, ["ci"]);
+        let role = StackResource { arn: "arn:aws:iam::111122223333:role/ci".to_owned(), ..StackResource::default() };
+
+        for (entry, name, kind) in [
+            (role, "arn:aws:iam::111122223333:role/ci", EntryKind::Resource),
+            (
+                StackResource::note_entry(&root, 7, "{}".to_owned()),
+                "note:us-east-1:111122223333:app:000007",
+                EntryKind::Note { json: "{}" },
+            ),
+            (roles[0].clone(), "note:roles:111122223333:ci", EntryKind::Roles(account)),
+            (roles[1].clone(), "note:roles:111122223333", EntryKind::Roles(account)),
+            (
+                StackResource::baseline_entry("key k", "AA==".to_owned()),
+                "keyrum-baseline:key k",
+                EntryKind::Baseline { resource: "key k", digests: "AA==" },
+            ),
+            (
+                StackResource::doubt_entry("key k"),
+                "keyrum-baseline:in doubt key k",
+                EntryKind::Doubt { resource: "key k" },
+            ),
+        ] {
+            assert_eq!((entry.arn.as_str(), entry.kind()), (name, kind));
         }
     }
 }

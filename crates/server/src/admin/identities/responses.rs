@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_service::NewAccessKey;
-use keyrum_service::baseline::Baseline;
 use keyrum_state::{AccessKey, IamSettings, Organization, Stacks, State, StoredPolicy};
 use keyrum_types::{PrincipalError, PrincipalName, Region};
 use serde::{Deserialize, Serialize};
@@ -237,7 +236,8 @@ impl IdentityList {
             revision: state.identity_replication().map_or(0, |replication| replication.revision),
             accounts: accounts.collect(),
             enforces_iam: false,
-            stacks: Vec::from_iter(state.stacks().iter().filter(|entry| !Baseline::is_entry(entry)).cloned()).into(),
+            stacks: Vec::from_iter(state.stacks().iter().filter(|entry| !entry.kind().is_in_baseline()).cloned())
+                .into(),
             organization: state.organization().map(ListedOrganization::new),
         }
     }
