@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_peers::{PeerClient, Purpose, RpcKind};
-use keyrum_types::{NodeId, UnixMillis};
-use tokio::time::Instant;
+use keyrum_peers::Purpose;
+use keyrum_types::NodeId;
 
 use super::timing::{ROUND_TRIP_MAX, TEST_BATCH_BYTES};
 use crate::group::Inner;
@@ -40,9 +39,12 @@ impl Inner {
 
         // An empty call at the same moment meets the same latency and the same queue.
         let sample = || async {
-            let (empty, full) =
-                tokio::join!(biased; time_call(&empty, 0, limit), time_call(&full, TEST_BATCH_BYTES, limit));
-            Some(Sample { empty: empty?, full: full? })
+            let (empty, full) = tokio::join!(
+                biased;
+                empty.measure_round_trip(0, limit),
+                full.measure_round_trip(TEST_BATCH_BYTES, limit)
+            );
+            Some(Sample { empty: empty.ok()?, full: full.ok()? })
         };
 
         // The first sample waits for TCP to widen its window.
@@ -63,14 +65,6 @@ impl Inner {
         let is_within = |node, limit| node == me || times.get(&node).is_some_and(|time| *time <= limit);
         times.values().copied().filter(|limit| voters.is_quorum(|node| is_within(node, *limit))).min()
     }
-}
-
-/// Sends a request of this size, and returns how long its response took.
-async fn time_call(peer: &PeerClient, bytes: usize, timeout: Duration) -> Option<Duration> {
-    let started = Instant::now();
-    // The peer ignores the body of this request.
-    peer.call::<_, UnixMillis>(RpcKind::Clock, &vec![0_u8; bytes], timeout).await.ok()?;
-    Some(started.elapsed())
 }
 
 #[cfg(test)]

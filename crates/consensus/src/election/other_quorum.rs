@@ -60,8 +60,7 @@ impl Inner {
     /// Returns which of `nodes` respond. Unlike a probe, this adds no sync to an election, and soon gives up on a node.
     pub(crate) async fn ping(&self, mut nodes: BTreeSet<NodeId>) -> ProbedNode {
         nodes.remove(&self.config.node);
-        // Any query will do that a node responds to from memory.
-        let reaches = self.directory.query_all(nodes, &Query::VoteHold, QUERY_TIMEOUT).await.into_keys().collect();
+        let reaches = self.directory.responding_nodes(nodes, QUERY_TIMEOUT).await;
 
         // No supported disk takes that long to save a vote.
         ProbedNode { can_acknowledge: self.pending_writes.stalled_for() < PAUSE_MAX, reaches: Some(reaches) }

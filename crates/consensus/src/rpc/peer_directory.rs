@@ -155,6 +155,12 @@ impl PeerDirectory {
         join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
+    /// Pings several nodes at once, and returns those that respond in time.
+    pub(crate) async fn responding_nodes(&self, nodes: BTreeSet<NodeId>, timeout: Duration) -> BTreeSet<NodeId> {
+        // Every version responds to this query from memory, and it changes nothing.
+        self.query_all(nodes, &Query::VoteHold, timeout).await.into_keys().collect()
+    }
+
     /// Returns the shared client for one purpose. Its connection outlives calls and terms.
     pub(crate) fn shared_client(&self, node: NodeId, purpose: Purpose) -> PeerClient {
         let mut clients = lock(&self.clients);

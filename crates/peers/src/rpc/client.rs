@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use keyrum_runtime::{BoxFuture, BoxStream, World, lock, spawn};
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{CodeProbe, NodeId};
+use keyrum_types::{CodeProbe, NodeId, UnixMillis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::ReadHalf;
@@ -221,6 +221,14 @@ impl PeerClient {
         let deadline = Instant::now() + timeout;
         let connection = self.connection_within(timeout).await?;
         self.exchange(&connection, kind, request, wait_until(deadline)).await
+    }
+
+    /// Returns how long the peer takes to respond to a request with this many bytes of padding. The peer does no work
+    /// for it, so this measures the link.
+    pub async fn measure_round_trip(&self, padding_bytes: usize, timeout: Duration) -> Result<Duration, CallError> {
+        let started = Instant::now();
+        self.call::<_, UnixMillis>(RpcKind::LINK_TEST, &vec![0_u8; padding_bytes], timeout).await?;
+        Ok(started.elapsed())
     }
 
     /// Works like [`call`](Self::call), but extends the timeout by a few of the link's round trips. Use it for work that

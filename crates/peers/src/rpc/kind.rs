@@ -54,6 +54,9 @@ impl RpcKind {
     /// The kind that checks a connection. Every version knows it, and it needs no disk.
     pub(crate) const KEEPALIVE: Self = Self::Clock;
 
+    /// The kind that measures a link. Every version responds to it from memory, and ignores its body.
+    pub(crate) const LINK_TEST: Self = Self::Clock;
+
     /// Returns the kind with this wire value, or `None` if it is unknown.
     pub fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
