@@ -39,3 +39,4 @@ pub use local_regions::{LocalRegions, ServedNode};
 pub use proxy::{LeaderPreference, MutualTls, Proxy, ProxyTarget, ProxyTargets, ProxyTimeouts, RemoteNodes};
 pub use request_headers::CONSISTENCY_IS_DEFAULT_HEADER;
 pub use route::LocalStackRoute;
+pub use tag_writes::KeyResponses;

@@ -112,6 +112,11 @@ impl KeyWrite {
     }
 }
 
+/// The responses of KMS to a change's writes, in the order of its keys. A test cluster's endpoint attaches them to the
+/// change's response, for a handler that records KMS calls.
+#[derive(Clone)]
+pub struct KeyResponses(pub Vec<HttpResponse>);
+
 /// Returns the error in the response to a key's write, if it has one.
 pub(crate) fn result_of(response: &HttpResponse) -> Result<(), ApiError> {
     if response.extensions().get::<Breakage>().is_some() {

@@ -11,6 +11,7 @@ use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
+use keyrum_endpoint::KeyResponses;
 use keyrum_endpoint::api_faults::FAULT_HEADER;
 use keyrum_endpoint::route::{classify, kms_target};
 use keyrum_lab::experiment::{Cause, DEFAULT_ACCOUNT, Outcome, PROGRAM_CLIENT_PREFIX};
@@ -21,6 +22,7 @@ use keyrum_lab::workload::recorder::{CallStart, Recorder};
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::decision::CallDecision;
 use keyrum_server::http::{Handler, IncomingRequest, body_of, json_body_of};
+use keyrum_server::metrics::error_of;
 use keyrum_server::protocol::query_response::{account_in, member};
 use keyrum_server::protocol::rpc::Protocol;
 use keyrum_server::sigv4::SignatureClaim;
@@ -124,17 +126,16 @@ impl RecordingEndpoint {
         InFlightCall { endpoint: self, lane, call_number, outcome: None }
     }
 
-    /// Records the KMS calls behind a write of the tagging API, so that the checkers can explain the tags that a later
-    /// read sees. The node reports no decision for them, so they count as writes that may take effect.
-    fn record_tag_writes(&self, request: &IncomingRequest) {
+    /// Records the start of the KMS calls behind a write of the tagging API, one for each key. Any other request has none.
+    fn start_tag_writes(&self, request: &IncomingRequest) -> Vec<InFlightCall<'_>> {
         if let Some(call) = classify(request)
             && let Some(ApiAction::Tagging(operation)) = call.action
             && let Ok(tagging::Request::Change(change)) = tagging::Request::parse(operation, &call)
         {
-            for (operation, body) in change.arns().iter().filter_map(|arn| change.kms_request(arn).ok()) {
-                let mut in_flight = self.start_call(&request.parts, operation.name(), &body);
-                in_flight.outcome = Some(Outcome::Unknown(Cause::other("it went through the tagging API")));
-            }
+            let writes = change.arns().iter().filter_map(|arn| change.kms_request(arn).ok());
+            writes.map(|(operation, body)| self.start_call(&request.parts, operation.name(), &body)).collect()
+        } else {
+            Vec::new()
         }
     }
 
@@ -166,6 +167,46 @@ struct InFlightCall<'n> {
     outcome: Option<Outcome>,
 }
 
+impl InFlightCall<'_> {
+    /// Records the call's end, and removes the node's decision from its response.
+    fn end(mut self, response: &mut Response<Full<Bytes>>) {
+        let value = serde_json::from_slice(&json_body_of(response)).unwrap_or(Value::Null);
+        if let Some(decision) = CallDecision::take_from(response.headers_mut()) {
+            self.endpoint.recorder.set_decision(self.call_number, decision);
+        }
+
+        let headers = response.headers();
+        let is_outcome_unknown = headers.get("x-keyrum-outcome").is_some_and(|outcome| outcome == "unknown");
+        self.outcome = Some(if headers.contains_key(FAULT_HEADER) && !is_outcome_unknown {
+            // An injected API error reveals nothing about the cluster's state.
+            Outcome::NotDone(Cause::other("an injected fault produced the response"))
+        } else {
+            outcome_of(response.status().as_u16(), is_outcome_unknown, value)
+        });
+    }
+}
+
+/// Records the end of the KMS calls behind a write of the tagging API, which has this response.
+fn end_tag_writes(mut writes: Vec<InFlightCall<'_>>, response: &mut Response<Full<Bytes>>) {
+    if let Some(KeyResponses(responses)) = response.extensions_mut().remove::<KeyResponses>() {
+        for (write, mut response) in writes.into_iter().zip(responses) {
+            write.end(&mut response);
+        }
+        return;
+    }
+
+    // The request has failed as a whole. The prefix keeps the checkers from taking its error for one of KMS.
+    let is_rejected = response.status().is_client_error() && !response.headers().contains_key(FAULT_HEADER);
+    for write in &mut writes {
+        write.outcome = Some(match error_of(response) {
+            Some(error) if is_rejected => {
+                Outcome::Refused { error: format!("tagging:{error}"), message: String::new() }
+            }
+            _ => Outcome::Unknown(Cause::other("its request to the tagging API failed")),
+        });
+    }
+}
+
 impl Drop for InFlightCall<'_> {
     fn drop(&mut self) {
         let outcome = self.outcome.take();
@@ -187,31 +228,17 @@ impl Handler for RecordingEndpoint {
     fn handle(&self, request: IncomingRequest) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
             let Some(operation) = kms_target(&request.parts) else {
-                self.record_tag_writes(&request);
-                return self.forward_unrecorded(request).await;
+                let tag_writes = self.start_tag_writes(&request);
+                let mut response = self.forward_unrecorded(request).await;
+                end_tag_writes(tag_writes, &mut response);
+                return response;
             };
 
-            // Record the start of the call.
             let body = Protocol::of(&request.parts.headers).to_json(&request.body);
-            let mut in_flight = self.start_call(&request.parts, operation, &body);
-
-            // Forward the call and determine its outcome, which `in_flight` records when it is dropped.
-            let response = self.upstream.handle(request).await;
-            let value = serde_json::from_slice(&json_body_of(&response)).unwrap_or(Value::Null);
-            let (mut parts, body) = response.into_parts();
-            if let Some(decision) = CallDecision::take_from(&mut parts.headers) {
-                self.recorder.set_decision(in_flight.call_number, decision);
-            }
-
-            let is_outcome_unknown = parts.headers.get("x-keyrum-outcome").is_some_and(|outcome| outcome == "unknown");
-            let outcome = if parts.headers.contains_key(FAULT_HEADER) && !is_outcome_unknown {
-                // An injected API error reveals nothing about the cluster's state.
-                Outcome::NotDone(Cause::other("an injected fault produced the response"))
-            } else {
-                outcome_of(parts.status.as_u16(), is_outcome_unknown, value)
-            };
-            in_flight.outcome = Some(outcome);
-            Response::from_parts(parts, body)
+            let in_flight = self.start_call(&request.parts, operation, &body);
+            let mut response = self.upstream.handle(request).await;
+            in_flight.end(&mut response);
+            response
         })
     }
 }

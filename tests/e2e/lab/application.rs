@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use keyrum_lab::experiment::{CheckVerdict, Outcome};
+use keyrum_lab::measure::Measurements;
 use keyrum_tests::keyrum;
 
 use crate::lab::run::{CREATE_KEY, lossy_text, run_scenario};
@@ -96,6 +97,36 @@ fn the_checkers_use_what_the_node_decided() {
     assert_eq!(experiment.calls[1].service_principal(), Some("sns.amazonaws.com"));
     let decisions = experiment.calls.iter().flat_map(|call| &call.decision);
     assert_eq!(decisions.filter(|decision| decision.lag).count(), 2);
+}
+
+/// An application that uses the tagging API on a key, on a missing key, and on a key of another Region.
+const TAGGING_SCRIPT: &str = r#"
+set -e
+call() {
+  exec 3<>/dev/tcp/127.0.0.1/${AWS_ENDPOINT_URL##*:}
+  printf '%s\r\n' 'POST / HTTP/1.1' 'Host: 127.0.0.1' "X-Amz-Target: $1" "Content-Length: ${#2}" \
+    'Content-Type: application/x-amz-json-1.1' 'Connection: close' '' >&3
+  printf %s "$2" >&3
+  cat <&3
+}
+tag() { call ResourceGroupsTaggingAPI_20170126.TagResources "{\"ResourceARNList\":[$1],\"Tags\":{\"a\":\"b\"}}"; }
+key=$(call TrentService.CreateKey '{}' | grep -o '"arn:[^"]*"')
+tag "$key,${key%/*}/ffffffff-ffff-4fff-8fff-ffffffffffff\"" | grep NotFound
+tag "${key/us-east-1/eu-west-1}" | grep InvalidParameter
+call TrentService.ListResourceTags "{\"KeyId\":$key}" | grep TagValue
+"#;
+
+/// Catches writes of the tagging API that count as failed although Keyrum has executed or rejected them.
+#[test]
+fn the_tagging_apis_writes_have_their_own_outcomes() {
+    let (output, experiment, _) = run_scenario(ONE_NODE, &["--", "bash", "-c", TAGGING_SCRIPT]);
+    assert!(output.status.success(), "{output:?}");
+
+    let writes = Vec::from_iter(experiment.calls.iter().filter(|call| call.operation == "TagResource"));
+    let errors = Vec::from_iter(writes.iter().map(|call| call.outcome.error()));
+    assert_eq!(errors, [None, Some("NotFoundException"), Some("tagging:InvalidParameterException")]);
+    assert!(writes[0].decision.is_some(), "{writes:?}");
+    assert_eq!(Measurements::of(&experiment).values["failed_calls"], 0.0);
 }
 
 /// Catches an application that passes although it made no calls or never exited, and an error that does not explain the

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use super::{ApiFaults, FAULT_HEADER, InjectedError, KeyAndCallerNames, NO_RESPONSE};
 use crate::call_log::{BegunCall, CallLog, Injected, OtherFailure, Ticket};
 use crate::executor::{Executor, HttpResponse, Monitors, Reply};
-use crate::tag_writes::{KeyWrite, Outcome, Step, change_of, result_of};
+use crate::tag_writes::{KeyResponses, KeyWrite, Outcome, Step, change_of, result_of};
 
 // Values for the `executed` argument of `ApiFaults::apply`.
 const BEFORE_EXECUTION: bool = false;
@@ -92,14 +92,17 @@ impl ApiFaults {
             let write = KeyWrite::new(change, index, request.http)?;
             let write = write.request(&origin);
             let (call, logged) = self.begin(&write, executor, monitors).await;
-            let response = call.run(executor, || executor.execute(&write, logged, monitors)).await;
-            result_of(&response)
+            Ok::<_, ApiError>(call.run(executor, || executor.execute(&write, logged, monitors)).await)
         });
-        let Outcome { body, keys_written } = Outcome::of(change, join_all(writes).await);
-        let response = match body {
+        let responses = join_all(writes).await;
+
+        let results = responses.iter().map(|response| result_of(response.as_ref().map_err(ApiError::clone)?));
+        let Outcome { body, keys_written } = Outcome::of(change, results.collect());
+        let mut response = match body {
             Ok(body) => request.response(body),
             Err(error) => request.error_response(&Change::interrupted(tagging::own_error(error), keys_written)),
         };
+        response.extensions_mut().insert(KeyResponses(responses.into_iter().flatten().collect()));
         response.into()
     }
 }

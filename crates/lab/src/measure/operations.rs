@@ -100,32 +100,31 @@ fn join_retries(experiment: &Experiment) -> Vec<Attempts<'_>> {
     let has_measured = experiment.calls.iter().any(is_measured);
 
     let mut calls: Vec<Attempts<'_>> = Vec::new();
-    // Both maps hold indexes in `calls`.
+    // Both maps hold indexes in `calls`. An invocation of the tagging API has a call for each of its keys.
     let mut latest_by_client: BTreeMap<usize, usize> = BTreeMap::new();
-    let mut by_invocation: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut by_invocation: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for attempt in experiment.calls.iter().filter(|call| is_measured(call) || !has_measured) {
-        let earlier = match attempt.invocation.as_deref() {
-            Some(id) => by_invocation.get(id),
-            None if attempt.is_retry => latest_by_client.get(&attempt.client),
-            None => None,
-        };
-        let is_same_request = |other: &Call| {
+        let is_same_request = |index: &usize| {
+            let other = calls[*index].last;
             other.region == attempt.region && other.operation == attempt.operation && other.input == attempt.input
+        };
+        let earlier = match attempt.invocation.as_deref() {
+            Some(id) => by_invocation.get(id).into_iter().flatten().copied().find(is_same_request),
+            None if attempt.is_retry => latest_by_client.get(&attempt.client).copied().filter(is_same_request),
+            None => None,
         };
 
         let own = Attempts::of(attempt, experiment);
-        let index = match earlier.copied() {
-            Some(index) if is_same_request(calls[index].last) => {
-                calls[index].extend(&own);
-                index
+        let index = earlier.unwrap_or(calls.len());
+        if earlier.is_some() {
+            calls[index].extend(&own);
+        } else {
+            calls.push(own);
+            if let Some(id) = attempt.invocation.as_deref() {
+                by_invocation.entry(id).or_default().push(index);
             }
-            _ => {
-                calls.push(own);
-                calls.len() - 1
-            }
-        };
+        }
         latest_by_client.insert(attempt.client, index);
-        by_invocation.extend(attempt.invocation.as_deref().map(|id| (id, index)));
     }
     calls
 }

@@ -55,6 +55,7 @@ fn attempts_join_by_the_stated_rule() {
     for (later, counts) in [
         ("510 520 u 2 Encrypt b ok, 600 610 u 1 Encrypt a ok", [2, 0, 1, 0]),
         ("510 520 u 2 Encrypt a ok", [2, 1, 0, 0]),
+        ("600 610 u 2 TagResource x fails, 601 610 u 2 TagResource y ok, 700 710 u 2 TagResource x ok", [3, 1, 1, 0]),
         ("510 520 e 2 Encrypt a ok", [1, 0, 0, 1]),
         ("490 499 e 2 Encrypt a ok", [1, 0, 0, 1]),
         ("300 310 e 2 Encrypt a ok", [2, 1, 0, 0]),
