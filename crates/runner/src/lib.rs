@@ -5,8 +5,9 @@
 //! 1. Start a cluster with `keyrum cluster up` in a child process.
 //! 2. Start the clients: the built-in workloads or the user's application (called the *program*), and the scenario's
 //!    script.
-//! 3. Inject and clear the planned faults, while an observer polls the nodes.
-//! 4. Clear all faults, stop the load, and wait for the cluster to recover.
+//! 3. Inject and clear the planned faults, while an observer polls the nodes. With a program, their times count from its
+//!    first call.
+//! 4. Clear all faults, stop the load, reconcile any restored Region, and wait for the cluster to recover.
 //! 5. Let the clients make their final reads, then stop the cluster and check the recorded history.
 //!
 //! The seed fixes the fault plan, but not the timing of the processes, so two runs with one seed can differ.
