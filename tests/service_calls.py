@@ -216,6 +216,26 @@ def test_a_disabled_key_stops_reads_and_writes(aws: Aws) -> None:
     assert not aws.notices()
 
 
+def test_a_checksum_needs_the_key(aws: Aws) -> None:
+    """Catches a HeadObject that returns an SSE-KMS object's checksum without a Decrypt, or that loses its length."""
+    key = aws.key()
+    aws.put("a", key, b"12345", ChecksumAlgorithm="SHA256")
+    aws.s3.put_object(Bucket=BUCKET, Key="plain", Body=b"x")
+
+    def head(name: str, **who: Any) -> str:
+        return outcome(aws.client("s3", **who).head_object, Bucket=BUCKET, Key=name, ChecksumMode="ENABLED")
+
+    with aws.calls() as calls:
+        assert aws.s3.head_object(Bucket=BUCKET, Key="a", ChecksumMode="ENABLED")["ContentLength"] == len("12345")
+        assert [head("plain"), head("missing")] == ["ok", "404"]
+    seen = [(call["operation"], call["encryption_context"]) for call in calls]
+    assert seen == [("Decrypt", {"aws:s3:arn": "arn:aws:s3:::data/a"})]
+
+    assert head("a", **aws.role("bare")) == "403"
+    aws.kms.disable_key(KeyId=key)
+    assert [head("a"), head("plain")] == ["400", "ok"]
+
+
 def test_the_calls_are_those_of_aws(aws: Aws) -> None:
     """Catches a call with the wrong operation, service or context, and a quiet seal that is listed."""
     key = aws.key()

@@ -3,7 +3,7 @@
 //! | Operation | Calls |
 //! |---|---|
 //! | PutObject, CreateMultipartUpload | GenerateDataKey |
-//! | GetObject, SelectObjectContent, UploadPart | Decrypt |
+//! | GetObject, SelectObjectContent, UploadPart, HeadObject with `ChecksumMode` | Decrypt |
 //! | CopyObject, UploadPartCopy | Decrypt for the source, and then as above |
 //!
 //! Deviation: AWS caches the data keys of Bucket Keys and of uploads. Keyrum calls KMS each time.
@@ -62,6 +62,7 @@ pub(super) async fn serve(visit: &Visit<'_>, body: RequestBody) -> Relayed {
     let request = ObjectRequest { visit, address, has_sigv4 };
     match action {
         Action::Get => request.get(body).await,
+        Action::GetChecksum => request.get_checksum(body).await,
         Action::Select => request.select(body).await,
         Action::Put => request.put(body).await,
         Action::CreateUpload => request.create_upload(body).await,
@@ -196,6 +197,17 @@ impl ObjectRequest<'_> {
             self.open(&newest).await.map_err(|failure| visit.reject(failure))?;
         }
         Ok(response)
+    }
+
+    /// Responds to a HeadObject that asks for the checksum, which S3 encrypts like the data.
+    async fn get_checksum(&self, body: RequestBody) -> Relayed {
+        let visit = self.visit;
+        let response = visit.buffer(visit.pass_on(body).await?).await?;
+        if response.status().is_success() {
+            let stored = Stored::new(&self.address, response.headers(), b"");
+            self.open(&stored).await.map_err(|failure| visit.reject(failure))?;
+        }
+        Ok(relay(response))
     }
 
     async fn select(&self, mut body: RequestBody) -> Relayed {

@@ -12,6 +12,7 @@ const SUBRESOURCES: [&str; 9] =
     ["acl", "attributes", "encryption", "legal-hold", "renameObject", "restore", "retention", "tagging", "torrent"];
 
 pub(super) const COPY_SOURCE: &str = "x-amz-copy-source";
+const CHECKSUM_MODE: &str = "x-amz-checksum-mode";
 
 /// A bucket, and an object's key, which is empty for the bucket itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +91,8 @@ pub(super) fn parameter(parts: &Parts, name: &str) -> Option<String> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Get,
+    /// HeadObject with `ChecksumMode`.
+    GetChecksum,
     Select,
     /// PutObject or CopyObject.
     Put,
@@ -112,8 +115,10 @@ impl Action {
         if SUBRESOURCES.into_iter().any(has) {
             return Self::Other;
         }
+        let wants_checksum = || setting(parts, CHECKSUM_MODE).is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"));
         match (&parts.method, parameter(parts, "uploadId")) {
             (&Method::GET, None) => Self::Get,
+            (&Method::HEAD, None) if wants_checksum() => Self::GetChecksum,
             (&Method::PUT, None) => Self::Put,
             (&Method::POST, None) if has("uploads") => Self::CreateUpload,
             (&Method::POST, None) if has("select") => Self::Select,
