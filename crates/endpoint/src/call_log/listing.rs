@@ -127,6 +127,7 @@ pub struct CallList {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_failures: Vec<String>,
     /// Lines of text about the forwarded requests that passed although Keyrum could not judge their use of a key.
+    /// Only a list without an operation and a Region has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unjudged: Vec<String>,
     /// How many calls all pages have, unless the log discards some before they are listed.
@@ -161,7 +162,10 @@ impl CallLog {
             let dropped = dropped.filter(|((operation, region), _)| filter.matches(operation, region.as_ref()));
             list.dropped += dropped.map(|(_, count)| count).sum::<u64>();
             list.other_failures = log.other_failures.describe(filter);
-            list.unjudged = log.unjudged.iter().cloned().collect();
+            // A notice is about no KMS operation and no Region.
+            if filter.operation.is_none() && filter.region.is_none() {
+                list.unjudged = log.unjudged.iter().cloned().collect();
+            }
             about_waits = log.calls_about_waits(filter);
         }
         drop(log);
@@ -340,6 +344,18 @@ mod tests {
         log.clear();
         push(&log, 9, "Sign", None, None);
         assert!(page(marker).calls.is_empty());
+    }
+
+    /// Catches notices about forwarded requests in a list of one operation or Region.
+    #[test]
+    fn a_filter_omits_the_notices() {
+        let log = CallLog::default();
+        log.add_unjudged("a notice");
+        let count = |filter: CallFilter| log.list(&filter).unjudged.len();
+
+        assert_eq!(count(CallFilter::default()), 1);
+        assert_eq!(count(CallFilter { operation: Some("Sign".to_owned()), ..CallFilter::default() }), 0);
+        assert_eq!(count(CallFilter { region: "eu-west-1".parse().ok(), ..CallFilter::default() }), 0);
     }
 
     /// Catches a rotation after which every use of a key is formatted, and an early use that is overlooked.
