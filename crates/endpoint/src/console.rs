@@ -51,7 +51,7 @@ pub(crate) fn is_for_console(parts: &Parts) -> bool {
 }
 
 /// Returns whether API faults apply to a request of the page. They apply only to the requests of its encryption form,
-/// which stands for an application. The rest of the console keeps showing and changing the cluster's real state.
+/// which acts as an application. The rest of the console keeps showing and changing the cluster's real state.
 pub(crate) fn meets_api_faults(request: &ApiRequest<'_>) -> bool {
     matches!(request.action, Some(ApiAction::Kms(Operation::Encrypt | Operation::Decrypt)))
 }

@@ -37,7 +37,7 @@ const STS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the upstream may take to respond to an IAM request. Other writes wait meanwhile.
 const IAM_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Stands in for the signature that AssumeRoleWithWebIdentity lacks. Emulators take a request's service from it.
+/// Replaces the signature that AssumeRoleWithWebIdentity lacks. Emulators take a request's service from it.
 const PLACEHOLDER_SIGNATURE: &str =
     "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/iam/aws4_request, SignedHeaders=host, Signature=0";
 

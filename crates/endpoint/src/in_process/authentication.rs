@@ -180,7 +180,7 @@ impl LocalNodes {
             add_request_details(&mut caller, request, claim);
         }
 
-        // A test cluster stands in for AWS, which clients reach only over TLS.
+        // A test cluster emulates AWS, which clients reach only over TLS.
         caller.details.secure |= self.settings.is_test_cluster;
         if let Some(call) = ServiceCall::from_headers(headers) {
             if accepted == AcceptedCredentials::Declared && !is_on_behalf {

@@ -39,7 +39,7 @@ impl LocalNodes {
             QuietRoute::Standing => json!(self.standing(&request, faults).await),
             QuietRoute::Presence => json!(self.presence(&request, &text, faults).await),
             QuietRoute::Seal => return self.seal_quietly(&request).await,
-            QuietRoute::StandIn => json!(self.stand_in(&request, &text).await),
+            QuietRoute::DummyCiphertext => json!(self.dummy_ciphertext(&request, &text).await),
             QuietRoute::Notice => {
                 faults.log.add_unjudged(&text);
                 Value::Null
@@ -139,7 +139,7 @@ impl LocalNodes {
 
     /// Returns a ciphertext in the format of local-kms, which needs no material: the key's ARN after its length, and then
     /// a version, a nonce and a tag that no key has.
-    async fn stand_in(&self, request: &ApiRequest<'_>, key: &str) -> Option<String> {
+    async fn dummy_ciphertext(&self, request: &ApiRequest<'_>, key: &str) -> Option<String> {
         let any_node = false;
         let chosen = self.choose_node(request, any_node).await.ok()?;
         let own_account = self.account_of_caller(request, &chosen).await;

@@ -164,7 +164,7 @@ impl Kms<'_> {
         self.seal(Operation::GenerateDataKey, json!({ "KeySpec": "AES_256" }), key, context).await
     }
 
-    /// Makes a seal with Encrypt, of a text that stands in for the client's secret.
+    /// Makes a seal with Encrypt, of a dummy text in place of the client's secret.
     pub(super) async fn encrypt(&self, key: &str, context: Context, text: &str) -> Result<Seal, Failure> {
         self.seal(Operation::Encrypt, json!({ "Plaintext": STANDARD.encode(text) }), key, context).await
     }
@@ -242,9 +242,9 @@ impl Kms<'_> {
     /// Returns the client's own error for a key that cannot even make a quiet seal, as when it is disabled. KMS checks the
     /// caller and the key's state before the ciphertext, so a ciphertext that only names the key gets that error.
     async fn fail_decrypt(&self, seal: &Seal, quiet_failure: Failure) -> Result<(), Failure> {
-        let stand_in: Option<String> =
-            self.client.send_quietly(self.region.as_str(), QuietRoute::StandIn, seal.key.clone()).await?;
-        let input = match stand_in {
+        let dummy: Option<String> =
+            self.client.send_quietly(self.region.as_str(), QuietRoute::DummyCiphertext, seal.key.clone()).await?;
+        let input = match dummy {
             Some(blob) => json!({ "CiphertextBlob": blob, "EncryptionContext": context_of(seal) }),
             // The Region lacks the key, which a dry run reports without a ciphertext.
             None => with_key(json!({ "DryRun": true, "DryRunModifiers": ["IGNORE_CIPHERTEXT"] }), seal),

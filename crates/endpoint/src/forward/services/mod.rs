@@ -9,7 +9,7 @@
 //! If a call fails, the client gets its service's error instead. The calls go to the endpoint's normal handler as the
 //! client's own, in the resource's Region and with `kms:ViaService`, so policies, faults and logs apply to them.
 //!
-//! A *quiet seal* stands in for a ciphertext that is missing, as for data that was written directly to the upstream, or
+//! A *quiet seal* replaces a ciphertext that is missing, as for data that was written directly to the upstream, or
 //! that a reset has made useless. The account's root user makes it, and it meets no policy, fault or log. The read's
 //! Decrypt is the client's as usual.
 //!

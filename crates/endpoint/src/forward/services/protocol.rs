@@ -31,7 +31,7 @@ pub(crate) enum QuietRoute {
     /// Executes GenerateDataKeyWithoutPlaintext for a quiet seal.
     Seal,
     /// Returns a ciphertext that names the key in the body but cannot be decrypted, or null if the Region lacks that key.
-    StandIn,
+    DummyCiphertext,
     /// Adds the body to the notices in the call log.
     Notice,
 }
@@ -39,7 +39,7 @@ pub(crate) enum QuietRoute {
 impl QuietRoute {
     /// Returns the route at this path below `/_keyrum/`.
     pub(crate) fn at(path: &str) -> Option<Self> {
-        [Self::Standing, Self::Presence, Self::Seal, Self::StandIn, Self::Notice]
+        [Self::Standing, Self::Presence, Self::Seal, Self::DummyCiphertext, Self::Notice]
             .into_iter()
             .find(|route| route.path() == path)
     }
@@ -49,7 +49,7 @@ impl QuietRoute {
             Self::Standing => "quiet/standing",
             Self::Presence => "quiet/presence",
             Self::Seal => "quiet/seal",
-            Self::StandIn => "quiet/stand-in",
+            Self::DummyCiphertext => "quiet/dummy-ciphertext",
             Self::Notice => "quiet/notice",
         }
     }
