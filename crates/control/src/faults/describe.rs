@@ -85,7 +85,7 @@ pub(super) fn cleared_rule(number: u64) -> String {
 }
 
 pub(super) fn cleared_in_api(fault: &ActiveApiFault) -> String {
-    let effects = (fault.answered > 0).then(|| api_effects(fault));
+    let effects = (fault.met > 0).then(|| api_effects(fault));
     cleared(fault.number, "on API responses", effects)
 }
 
@@ -115,7 +115,7 @@ pub(super) fn cleared_in_stores(parts: &[StoreFault]) -> String {
 /// Returns the message for a cleared fault. `location` is a phrase such as `on API responses`, and `effects` is `None`
 /// if the fault affected nothing.
 fn cleared(number: u64, location: &str, effects: Option<String>) -> String {
-    let effects = effects.as_deref().unwrap_or("it never took effect");
+    let effects = effects.as_deref().unwrap_or("it was active, but had nothing to affect");
     format!("cleared fault {number} {location}: {effects}")
 }
 
@@ -163,9 +163,10 @@ pub(super) fn api_fault(active: &ActiveApiFault) -> String {
         text += ", after executing the request";
     }
     if fault.share < 1.0 {
-        let share = fault.share * 100.0;
+        // Rounding hides the error of the multiplication, which makes 7.000000000000001 of 0.07.
+        let percent = (fault.share * 1e12).round() / 1e10;
         let seed = fault.seed;
-        text += &format!(", {share}% of requests (seed {seed})");
+        text += &format!(", {percent}% of requests (seed {seed})");
     }
     match active.times_left {
         None => {}

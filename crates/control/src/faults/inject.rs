@@ -87,10 +87,10 @@ async fn execute(injection: &Injection<'_>, request: FaultRequest) -> Result<Inj
             let parts = plan::link_faults(&nodes, &links, &*fault)?;
             // Between Regions, all nodes of the first Region have the same part.
             let names_node = links.targets.iter().any(|target| target.node.is_some());
-            let rule_parts = parts
-                .first()
-                .filter(|_| !names_node)
-                .map(|(_, fault)| vec![(links.targets.first().cloned(), fault.clone())]);
+            let rule_parts = match parts.first() {
+                Some((_, fault)) if !names_node => Some(vec![(links.targets.first().cloned(), fault.clone())]),
+                _ => None,
+            };
             injection.inject_into_nodes(parts, rule_parts).await
         }
         FaultAction::Shape(targets, shape) => {
@@ -219,11 +219,8 @@ impl Injection<'_> {
             cluster.check_region(region)?;
         }
 
-        let nodes = self.injector.nodes.keys();
-        let mut parts: Vec<_> = nodes
-            .filter(|node| region.as_ref().is_none_or(|region| *region == node.region))
-            .map(|node| (node.clone(), fault.clone()))
-            .collect();
+        let nodes = Vec::from_iter(self.injector.nodes.keys().cloned());
+        let mut parts = plan::region_faults(&nodes, region.as_ref(), &fault);
         // A node that is down or paused gets its part from the rule when it runs again.
         let all_parts = parts.clone();
         let running = cluster.running_nodes().await?;
@@ -243,8 +240,9 @@ impl Injection<'_> {
             if let Some(active) = active.first() {
                 injected.kind = active.fault.region.clone().map_or(LedgerKind::Answer(None), LedgerKind::Outage);
                 injected.description = describe::outage(&describe::api_fault(active));
-                let lacks_upstream = self.requires_upstream && !active.has_upstream;
-                injected.void_option = lacks_upstream.then(|| no_effect::NO_UPSTREAM.to_owned());
+                if self.requires_upstream && !active.has_upstream {
+                    injected.void_option = Some(no_effect::NO_UPSTREAM.to_owned());
+                }
             }
         }
 

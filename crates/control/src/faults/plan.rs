@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Direction, Fault, FaultScope, NodeOrRegion, PartitionShape};
+use keyrum_types::Region;
 
 use super::error::FaultError;
 use super::request::{FaultAction, FaultRequest, FaultSpec};
@@ -48,6 +49,12 @@ pub fn node_faults(spec: FaultSpec, nodes: &[NodeName]) -> Result<FaultParts, Fa
         FaultAction::Node(node, fault) => Ok(vec![(require_named(node)?, fault)]),
         _ => invalid("this is not a network or disk fault"),
     }
+}
+
+/// Returns the parts of a fault that all nodes of a Region apply alike, or all nodes of the cluster for `None`.
+pub(super) fn region_faults(nodes: &[NodeName], region: Option<&Region>, fault: &Fault) -> FaultParts {
+    let affected = nodes.iter().filter(|node| region.is_none_or(|region| *region == node.region));
+    affected.map(|node| (node.clone(), fault.clone())).collect()
 }
 
 fn invalid<T>(reason: impl Into<String>) -> Result<T, FaultError> {

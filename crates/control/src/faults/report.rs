@@ -8,16 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_endpoint::api_faults::ActiveApiFault;
 use keyrum_node::fault_rules::FaultRule;
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{ActiveNodeFault, Effects};
+use keyrum_peers::faults::{ActiveNodeFault, Effects, Fault};
 use keyrum_runtime::World;
 use keyrum_types::UnixMillis;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::describe;
 use super::error::FaultError;
 use super::injector::{FaultInjector, rejection};
 use super::key_stores::StoreFault;
+use super::request::{FaultAction, FaultRequest, FaultSpec};
+use super::{describe, plan};
 use crate::ControlError;
 use crate::process_state::ProcessState;
 use crate::supervisor::protocol::{ApiFaultRequest, HealReport, Reply, Request};
@@ -56,8 +57,7 @@ impl FaultReport {
         let summarize = |parts: &[&ActiveFault]| {
             let first = parts[0];
             let labelled = parts.iter().map(|part| (part.holder.clone(), part.description.clone()));
-            let on_nodes = parts.iter().map(|part| ActiveNodeFault::deserialize(&part.details));
-            let on_nodes = Vec::from_iter(on_nodes.flatten().map(|part| part.effects));
+            let on_nodes = Vec::from_iter(parts.iter().filter_map(|part| part.on_node()).map(|part| part.effects));
             // Only an outage has parts at the endpoint and on nodes.
             let (description, effects) = match (first.holder == ActiveFault::ENDPOINT, &on_nodes[..]) {
                 (true, []) => (first.description.clone(), first.effects.clone()),
@@ -85,6 +85,28 @@ impl FaultReport {
             }
         };
         all_parts.chunk_by(|one, other| one.number == other.number).map(summarize).collect()
+    }
+
+    /// Returns the number of an active fault without a time limit that does to the responding nodes exactly what `spec`
+    /// would do. Returns `None` for a fault that has no part on those nodes.
+    pub fn number_of(&self, spec: &FaultSpec) -> Option<u64> {
+        let nodes = Vec::from_iter(self.nodes.iter().map(|node| node.node.clone()));
+        let request = FaultRequest { spec: spec.clone(), for_ms: None };
+        let mut wanted = match request.into_action().ok()? {
+            FaultAction::Regions(region, fault, _) => plan::region_faults(&nodes, region.as_ref(), &fault),
+            _ => plan::node_faults(spec.clone(), &nodes).ok()?,
+        };
+        wanted.retain(|(name, _)| self.nodes.iter().any(|node| node.node == *name && node.responds));
+
+        let mut lasting: BTreeMap<u64, Vec<(NodeName, Fault)>> = BTreeMap::new();
+        for part in self.faults.iter().filter(|part| part.left_ms.is_none()) {
+            if let Ok(node) = part.holder.parse()
+                && let Some(active) = part.on_node()
+            {
+                lasting.entry(part.number).or_default().push((node, active.fault));
+            }
+        }
+        lasting.into_iter().find(|(_, parts)| *parts == wanted).map(|(number, _)| number)
     }
 }
 
@@ -131,6 +153,16 @@ pub struct ActiveFault {
 impl ActiveFault {
     /// The value of `holder` for API faults.
     pub const ENDPOINT: &str = "endpoint";
+
+    /// Returns the settings and counters of a part that a node applies, or will apply when it runs again.
+    pub fn on_node(&self) -> Option<ActiveNodeFault> {
+        ActiveNodeFault::deserialize(&self.details).ok()
+    }
+
+    /// Returns the settings and counters of a part that the endpoint holds.
+    pub fn at_endpoint(&self) -> Option<ActiveApiFault> {
+        ActiveApiFault::deserialize(&self.details).ok()
+    }
 
     fn from_node(holder: String, active: &ActiveNodeFault) -> Self {
         let details = json!(active);
@@ -221,17 +253,17 @@ pub async fn list(injector: &FaultInjector) -> Result<FaultReport, ControlError>
         faults.extend(active.map(|active| ActiveFault::from_node(node.to_string(), active)));
     }
 
-    let api_faults = injector.api_faults(ApiFaultRequest::List).await?;
-    faults.extend(api_faults.iter().map(ActiveFault::from_api));
-    faults.extend(injector.stores.active()?.iter().map(ActiveFault::from_store));
-
-    // A fault that no node reported is listed from its rule.
+    // A fault that no node reported is listed from its rule. An outage thus stays one while its nodes are down.
     let now = World::real().clock.now();
     for rule in injector.rules.active(now) {
         if faults.iter().all(|fault| fault.number != rule.number) {
             faults.extend(ActiveFault::from_rule(&rule, now));
         }
     }
+
+    let api_faults = injector.api_faults(ApiFaultRequest::List).await?;
+    faults.extend(api_faults.iter().map(ActiveFault::from_api));
+    faults.extend(injector.stores.active()?.iter().map(ActiveFault::from_store));
     Ok(FaultReport { faults, nodes })
 }
 

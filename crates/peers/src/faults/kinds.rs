@@ -397,7 +397,8 @@ impl Fault {
             }
             Fault::Lose { with: scope, direction, share } => format!(
                 "{}% packet loss on connections with {}{}",
-                share * 100.0,
+                // Rounding hides the error of the multiplication.
+                (share * 1e12).round() / 1e10,
                 describe_scope(scope),
                 direction_suffix(*direction)
             ),
