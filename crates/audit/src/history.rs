@@ -10,7 +10,7 @@
 //! proposed such an entry writes its records, so each action is recorded exactly once.
 //!
 //! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key. The primary sends the shared properties
-//! to the replicas in a *family record*, which is unrelated to an audit record.
+//! to the replicas in a *family definition*.
 
 use keyrum_authz::{default_policy, format_policy, normalize_policy};
 use keyrum_consensus::{HistoryEntry, HistoryOrigin};
@@ -341,26 +341,26 @@ fn write_replica(object: &mut ObjectWriter, entry: &HistoryEntry) {
         return;
     };
 
-    let sent_record = sent.iter().find_map(|(region, message)| match message {
+    let sent_definition = sent.iter().find_map(|(region, message)| match message {
         _ if region != replica_region => None,
-        Message::FirstRecord { record: family_record, created, .. } => Some((family_record, *created)),
-        Message::Record { record: family_record, .. } | Message::ImportedRecord { record: family_record, .. } => {
-            Some((family_record, entry.at))
+        Message::FirstDefinition { definition, created, .. } => Some((definition, *created)),
+        Message::Definition { definition, .. } | Message::ImportedDefinition { definition, .. } => {
+            Some((definition, entry.at))
         }
         _ => None,
     });
     let initial = family.roster.get(replica_region).and_then(|entry| entry.initial_settings.clone());
-    let (Some((family_record, created)), Some(initial)) = (sent_record, initial) else {
+    let (Some((definition, created)), Some(initial)) = (sent_definition, initial) else {
         return;
     };
 
     // The replica does not exist yet, so build it as its Region will create it.
     let key = Key {
-        account: family_record.key.account,
-        id: family_record.key.id,
-        spec: family_record.spec,
-        usage: family_record.usage,
-        origin: family_record.origin,
+        account: definition.key.account,
+        id: definition.key.id,
+        spec: definition.spec,
+        usage: definition.usage,
+        origin: definition.origin,
         state: KeyState::Creating,
         multi_region: Some(MultiRegionRole::Replica),
         created,
@@ -541,7 +541,7 @@ fn rotate_key_event(
 }
 
 /// Returns the automatic actions that a change to a multi-Region key represents. `SteppedUp` means that this replica
-/// became the primary, and `RecordApplied` that it applied a newer family record from the primary.
+/// became the primary, and `DefinitionApplied` that it applied a newer family definition from the primary.
 fn family_change_events(
     region: &Region,
     state: &State,
@@ -553,10 +553,10 @@ fn family_change_events(
 ) -> Vec<ServiceEvent> {
     let rotated = received_rotation_event(region, state, key, materials, rotation);
     match change {
-        // The previous primary's last family record may be the first to report a completed rotation.
+        // The previous primary's last family definition may be the first to report a completed rotation.
         FamilyChange::SteppedUp => rotated.into_iter().chain([update_primary_region_event(region, key)]).collect(),
-        FamilyChange::RecordApplied if rotated.is_some() => rotated.into_iter().collect(),
-        FamilyChange::RecordApplied if !materials.is_empty() || rotation.is_some() => {
+        FamilyChange::DefinitionApplied if rotated.is_some() => rotated.into_iter().collect(),
+        FamilyChange::DefinitionApplied if !materials.is_empty() || rotation.is_some() => {
             vec![synchronize_key_event(&family.primary, key)]
         }
         _ => Vec::new(),
@@ -579,7 +579,7 @@ fn update_primary_region_event(region: &Region, key: KeyRef) -> ServiceEvent {
     }
 }
 
-/// Returns the RotateKey action if a family record from the primary delivered newly rotated material.
+/// Returns the RotateKey action if a family definition from the primary delivered newly rotated material.
 fn received_rotation_event(
     region: &Region,
     state: &State,

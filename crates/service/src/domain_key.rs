@@ -130,13 +130,13 @@ impl DomainKeyRotation {
 
         let mut versions: Vec<_> = state
             .domain_key_versions()
-            .map(|(version, record)| DomainKeyVersionStatus {
+            .map(|(version, row)| DomainKeyVersionStatus {
                 version,
-                fingerprint: record.fingerprint,
-                stage: record.stage,
-                waits_for: match record.stage {
+                fingerprint: row.fingerprint,
+                stage: row.stage,
+                waits_for: match row.stage {
                     DomainKeyStage::Announced | DomainKeyStage::Withdrawn => {
-                        members.difference(&record.confirmed).copied().collect()
+                        members.difference(&row.confirmed).copied().collect()
                     }
                     DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {
                         BTreeSet::new()
@@ -144,7 +144,7 @@ impl DomainKeyRotation {
                 },
                 sealed_secrets: state.count_sealed_under(version),
                 in_memory: keyring.version(version).is_some(),
-                in_file: stored.get(&version) == Some(&record.fingerprint),
+                in_file: stored.get(&version) == Some(&row.fingerprint),
             })
             .collect();
 
@@ -178,8 +178,8 @@ impl DomainKeyRotation {
         state.require(Feature::DomainKeyRotation).map_err(DomainKeyError::Refused)?;
 
         let is_pending = |stage| matches!(stage, DomainKeyStage::Announced | DomainKeyStage::Withdrawn);
-        if let Some((version, record)) = state.domain_key_versions().find(|(_, record)| is_pending(record.stage)) {
-            return Err(match record.stage {
+        if let Some((version, row)) = state.domain_key_versions().find(|(_, row)| is_pending(row.stage)) {
+            return Err(match row.stage {
                 DomainKeyStage::Announced => DomainKeyError::RotationInProgress { version },
                 stage => DomainKeyError::Refused(Refusal::DomainKeyStage { version, stage: Some(stage) }),
             });
@@ -194,7 +194,7 @@ impl DomainKeyRotation {
         let _announcing = self.announcing.lock().await;
         // This node may be replaying an announcement that has long ended.
         let state = self.group.read(ReadMode::Linearizable).await.map_err(ServiceError::from)?;
-        let current = state.domain_key_version(version).map(|record| (record.stage, record.fingerprint));
+        let current = state.domain_key_version(version).map(|row| (row.stage, row.fingerprint));
         drop(state);
         if current == Some((DomainKeyStage::Announced, fingerprint)) {
             self.announce_after(version).await?;
@@ -311,21 +311,21 @@ impl DomainKeyRotation {
             self.secrets.set_domain_key_problem(problem);
             return Ok(true);
         }
-        let versions: Vec<_> = state.domain_key_versions().map(|(version, record)| (version, record.clone())).collect();
+        let versions: Vec<_> = state.domain_key_versions().map(|(version, row)| (version, row.clone())).collect();
         let active_version = state.active_domain_key_version();
         // Do not hold a view of the state while waiting, because it would keep deleted data in memory.
         drop(state);
 
         // Obtain every version that may still be needed. A backup from during a destruction lacks the withdrawn one.
-        for (version, record) in &versions {
-            if record.stage == DomainKeyStage::Announced
-                && self.secrets.stores_other_secret(*version, record.fingerprint).await
+        for (version, row) in &versions {
+            if row.stage == DomainKeyStage::Announced
+                && self.secrets.stores_other_secret(*version, row.fingerprint).await
             {
-                self.renumber(*version, record.fingerprint).await.map_err(|error| error.to_string())?;
+                self.renumber(*version, row.fingerprint).await.map_err(|error| error.to_string())?;
                 return Ok(false);
             }
-            if !matches!(record.stage, DomainKeyStage::Withdrawn | DomainKeyStage::Destroyed)
-                && let Err(reason) = self.secrets.ensure_version(*version, record.fingerprint).await
+            if !matches!(row.stage, DomainKeyStage::Withdrawn | DomainKeyStage::Destroyed)
+                && let Err(reason) = self.secrets.ensure_version(*version, row.fingerprint).await
             {
                 let missing = || DomainKeyProblem { reason: reason.clone(), in_memory_only: false };
                 self.secrets.set_domain_key_problem(Some(problem.unwrap_or_else(missing)));
@@ -339,18 +339,18 @@ impl DomainKeyRotation {
         // Do this node's part for each version's stage: confirm that it has an announced version, confirm that its log
         // no longer needs a withdrawn one, and delete a destroyed one.
         let node = self.group.node();
-        for (version, record) in &versions {
+        for (version, row) in &versions {
             let version = *version;
-            let confirmed = record.confirmed.contains(&node);
+            let confirmed = row.confirmed.contains(&node);
             let confirm = |confirmation| {
                 Command::ConfirmDomainKey(command::ConfirmDomainKey {
                     version,
-                    fingerprint: record.fingerprint,
+                    fingerprint: row.fingerprint,
                     node,
                     confirmation,
                 })
             };
-            match record.stage {
+            match row.stage {
                 DomainKeyStage::Announced if !confirmed => {
                     self.propose_rotation_step(confirm(DomainKeyConfirmation::Held)).await?;
                 }
@@ -358,7 +358,7 @@ impl DomainKeyRotation {
                     self.group.snapshot_and_purge_log().await.map_err(|StopReason(reason)| reason)?;
                     self.propose_rotation_step(confirm(DomainKeyConfirmation::Unneeded)).await?;
                 }
-                DomainKeyStage::Destroyed => self.secrets.destroy_version(version, record.fingerprint).await?,
+                DomainKeyStage::Destroyed => self.secrets.destroy_version(version, row.fingerprint).await?,
                 DomainKeyStage::Announced
                 | DomainKeyStage::Active
                 | DomainKeyStage::Retired { .. }
@@ -389,8 +389,8 @@ impl DomainKeyRotation {
         let members = self.group.members();
         let versions: Vec<_> = state
             .domain_key_versions()
-            .filter(|(_, record)| members.is_subset(&record.confirmed))
-            .map(|(version, record)| (version, record.stage))
+            .filter(|(_, row)| members.is_subset(&row.confirmed))
+            .map(|(version, row)| (version, row.stage))
             .collect();
         drop(state);
 

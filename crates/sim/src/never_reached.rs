@@ -60,8 +60,8 @@ impl Possibilities {
             | MessageLoggedTwice
             | ChannelResumed
             | IdentitiesStaged
-            | OutdatedFamilyRecord
-            | RecordForDeletedReplica
+            | OutdatedFamilyDefinition
+            | DefinitionForDeletedReplica
             | MoveRejected
             | PrimaryOutlivesReplicas
             | QueuedSecretResealed

@@ -5,7 +5,7 @@
 //!
 //! Terms used here:
 //! - A secret is *sealed* when it is encrypted under the *domain key*, the Region's versioned root key.
-//! - [`Family`] explains *family*, *member*, *record* and *roster*.
+//! - [`Family`] explains *family*, *member*, *definition* and *roster*.
 //! - A *reconciliation* repairs a family after a Region has lost part of its log or has been removed.
 //! - *Identities* are accounts, users, roles and session keys. Only their *home Region* changes them, and it numbers
 //!   each change with a *revision*.
@@ -155,9 +155,9 @@ pub enum Event {
     KeyReplicated {
         /// The complete new key, with its material sealed.
         key: Key,
-        /// The key's family, from the received record.
+        /// The key's family, from the received definition.
         family: Family,
-        /// The key's rotation settings and history, from the received record.
+        /// The key's rotation settings and history, from the received definition.
         rotation: Rotation,
         /// The messages to queue, each with its receiving Region.
         sent: Vec<(Region, Message)>,
@@ -173,7 +173,7 @@ pub enum Event {
         state: KeyState,
         /// New material versions, which are appended to the key's existing versions.
         materials: Vec<MaterialVersion>,
-        /// The rotation settings and history from a received record, or `None` if they did not change.
+        /// The rotation settings and history from a received definition, or `None` if they did not change.
         rotation: Option<Rotation>,
         /// The messages to queue, each with its receiving Region.
         sent: Vec<(Region, Message)>,
@@ -244,8 +244,8 @@ pub enum Event {
         /// The key's new state.
         state: KeyState,
     },
-    /// The import details of a multi-Region key changed. Records that later events of the same command send include the
-    /// new details.
+    /// The import details of a multi-Region key changed. Definitions that later events of the same command send include
+    /// the new details.
     ImportsShared {
         key: KeyRef,
         /// The key's updated import details.
@@ -273,7 +273,7 @@ pub enum Event {
     /// An identity was created or replaced. The update is queued for the subscribed Regions.
     IdentityPut {
         /// The complete identity, with its secrets sealed.
-        record: IdentityRow,
+        row: IdentityRow,
     },
     /// An identity was deleted. The deletion is queued for the subscribed Regions.
     IdentityDeleted {
@@ -452,11 +452,11 @@ pub enum Event {
     },
     /// Every other Region has reached this Region's feature level.
     UpgradeCompleted,
-    /// A resource joined or left a CloudFormation stack, or its record changed.
+    /// A resource joined or left a CloudFormation stack, or its entry changed.
     StackResourceRecorded {
         /// The resource's ARN.
         arn: String,
-        /// The record, or `None` if the resource no longer belongs to a stack.
+        /// The entry, or `None` if the resource no longer belongs to a stack.
         resource: Option<Box<StackResource>>,
     },
     /// The time of a replica's deletion was stored, for later reports to the primary. `KeyDeleted` follows.
@@ -563,8 +563,8 @@ pub enum FamilyChange {
         /// The replica's Region.
         region: Region,
     },
-    /// This replica applied a newer record from the primary.
-    RecordApplied,
+    /// This replica applied a newer definition from the primary.
+    DefinitionApplied,
     /// The primary requested a change of primary Region.
     MoveRequested {
         /// The new primary Region.

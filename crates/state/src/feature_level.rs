@@ -9,7 +9,7 @@
 use crate::data::row::Row;
 use crate::{DELETED_IDENTITIES_MAX, Event, Feature, Outcome, Refusal, State, identity, legacy};
 
-/// The maximum number of keys in one `ResendKeys` command. Each key is resent as a record with all of its material.
+/// The maximum number of keys in one `ResendKeys` command. Each key is resent as a definition with all of its material.
 pub const RESEND_KEYS_MAX: usize = 64;
 
 /// Decides `RaiseFeatureLevel`.

@@ -4,13 +4,13 @@
 //! `receive` handles the messages from other Regions, `imports` coordinates imported key material, and `effects`
 //! applies the resulting events. `docs/concepts/multi-region-protocol.md` describes the whole protocol.
 //!
-//! [`Family`](crate::Family) explains the terms *family*, *member*, *record*, *stamp* and *roster*. To *reconcile* a
-//! family is to repair it after a Region has lost part of its log or has been removed.
+//! [`Family`](crate::Family) explains the terms *family*, *member*, *definition*, *stamp* and *roster*. To *reconcile*
+//! a family is to repair it after a Region has lost part of its log or has been removed.
 //!
 //! The protocol keeps these rules:
 //!
-//! - Only the primary's Region writes the family record.
-//! - A replica that receives a record which lacks one of its confirmations sends the confirmation again.
+//! - Only the primary's Region writes the family definition.
+//! - A replica that receives a definition which lacks one of its confirmations sends the confirmation again.
 //! - A *move*, which is a change of primary Region, has four steps. It is *requested* in the old primary's log and
 //!   *reserved* in the new primary's log. The old primary then *steps down*, and the new one *steps up*.
 //! - Between the last two steps the family has no primary. At no consistent cut of the logs does it have two.
@@ -109,7 +109,7 @@ pub(crate) fn has_replicas(state: &State, key: KeyRef) -> bool {
     family.is_some_and(|family| family.roster.len() > 1)
 }
 
-/// A primary key, with everything that is needed to build its family record.
+/// A primary key, with everything that is needed to build its family definition.
 struct Primary {
     key: Key,
     family: Family,
@@ -150,7 +150,7 @@ impl Primary {
         Some(Self { key, family: family.clone(), rotation: rotation.unwrap_or_else(|| rotation_of(state, key_ref)) })
     }
 
-    /// Appends to the events of a rotation change an event that sends the updated record to the other members.
+    /// Appends to the events of a rotation change an event that sends the updated definition to the other members.
     fn announce_rotation(mut self, own_region: &Region, mut events: Vec<Event>) -> Vec<Event> {
         if events.is_empty() {
             return events;
@@ -164,7 +164,7 @@ impl Primary {
         let Self { key, mut family, rotation } = self;
         family.stamp = family.stamp.next();
         confirm_own_material(&mut family, own_region, &key, &rotation);
-        let sent = family.record_messages(&key, &rotation, own_region);
+        let sent = family.definition_messages(&key, &rotation, own_region);
         let change = FamilyChange::RotationChanged;
         events.push(family_changed(key.reference(), change, family, key.state, sent));
         events
@@ -185,8 +185,8 @@ impl Primary {
     }
 }
 
-/// Appends to the events of a rotation change an event that sends the updated record to the key's replicas. The events
-/// of a key without a family are returned unchanged.
+/// Appends to the events of a rotation change an event that sends the updated definition to the key's replicas. The
+/// events of a key without a family are returned unchanged.
 pub(crate) fn announce_rotation(state: &State, key: KeyRef, events: Vec<Event>) -> Vec<Event> {
     match Primary::load(state, key) {
         Some(primary) => primary.announce_rotation(state.region(), events),

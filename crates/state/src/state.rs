@@ -271,8 +271,8 @@ impl State {
                 let previous = self.grants.put(grant);
                 previous.map(|previous| RowHash::of(&Row::Grant(previous)))
             }
-            Row::Identity(record) => {
-                let previous = self.identities.put(record);
+            Row::Identity(row) => {
+                let previous = self.identities.put(row);
                 previous.map(|previous| RowHash::of(&Row::Identity(previous)))
             }
             Row::IdentityReplication(replication) => {

@@ -117,9 +117,9 @@ code_probes! {
     /// A backlog of identities takes several deliveries.
     IdentitiesStaged "identities-staged",
     /// A member of a multi-Region key receives a record that is older than its own.
-    OutdatedFamilyRecord "outdated-family-record",
+    OutdatedFamilyDefinition "outdated-family-record",
     /// A Region receives a record for a replica that it has deleted.
-    RecordForDeletedReplica "record-for-deleted-replica",
+    DefinitionForDeletedReplica "record-for-deleted-replica",
     /// The target Region rejects a change of the primary Region.
     MoveRejected "move-rejected",
     /// The waiting period of a primary key starts, because its last replica was deleted.

@@ -7,8 +7,8 @@
 //! there.
 //!
 //! Unlike a [`Mechanism`](crate::Mechanism) that is switched off, a planted bug is a mistake that no user would want to
-//! study. A *family* is a multi-Region primary key and its replicas, which are its *members*. The *family record* holds
-//! their shared properties.
+//! study. A *family* is a multi-Region primary key and its replicas, which are its *members*. The *family definition*
+//! holds their shared properties.
 
 /// A deliberate defect. Each one breaks one guarantee at one location in the code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,8 +46,8 @@ pub enum Bug {
     /// A node compares only terms to recognize a deposed leader, and mistakes a late append from an earlier leader of
     /// the same term for data loss.
     TermsCompared,
-    /// After a Region has lost part of its log, the other Regions only resend their family records, and nothing merges
-    /// key material.
+    /// After a Region has lost part of its log, the other Regions only resend their family definitions, and nothing
+    /// merges key material.
     ReconcileOnlyResends,
     /// A candidate ignores a vote that arrives after half the election timeout.
     LateVotesDropped,

@@ -23,7 +23,7 @@ async fn a_primary_move_takes_the_expected_round_trips() {
     let start = Instant::now();
     clients.replicate(&key, east, ireland).await;
     // The request first queries the other Region, which takes one round trip. Enabling the replica takes three more
-    // one-way trips: the family record (the key's shared properties), its confirmation, and the updated record.
+    // one-way trips: the family definition (the key's shared properties), its confirmation, and the updated record.
     assert!(start.elapsed() >= Duration::from_millis(100));
     clients.wait_for_state(ireland, &key, KeyState::Enabled).await;
     assert!(start.elapsed() >= Duration::from_millis(250));
@@ -37,7 +37,7 @@ async fn a_primary_move_takes_the_expected_round_trips() {
         let request_time = start.elapsed();
         assert!(request_time >= Duration::from_millis(200), "{request_time:?}");
         clients.wait_for_family(&key, to, &[east, ireland]).await;
-        // Finishing the move takes another round trip: the old primary's last family record, and the new primary's
+        // Finishing the move takes another round trip: the old primary's last family definition, and the new primary's
         // first.
         let move_time = start.elapsed();
         assert!(move_time >= Duration::from_millis(300), "{move_time:?}");

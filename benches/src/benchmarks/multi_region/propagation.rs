@@ -4,7 +4,7 @@
 //! UpdatePrimaryRegion take, and how long until an on-demand rotation is current in every Region?
 //!
 //! **Estimate.** A CreateKey takes 0.8 ms. A replica needs five consecutive commits: it is added, arrives and is
-//! confirmed, the new family record is applied, and a channel's delivered message is removed before its next one is
+//! confirmed, the new family definition is applied, and a channel's delivered message is removed before its next one is
 //! sent. It also needs a check that the other Region has a quorum, three transfers over TLS, and wrapping and
 //! unwrapping the material (HPKE: 0.2 ms). That makes about 8 ms.
 //!

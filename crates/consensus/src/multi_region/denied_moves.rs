@@ -18,7 +18,7 @@ use crate::state_machine::denials::KEPT_FOR_ENTRIES;
 pub struct MoveId {
     /// The multi-Region key.
     pub key: KeyRef,
-    /// The stamp (version number) of the family record that the request carried.
+    /// The stamp (version number) of the family definition that the request carried.
     pub at: Stamp,
 }
 

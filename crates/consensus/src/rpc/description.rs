@@ -119,12 +119,12 @@ fn decode_append_response(body: &[u8]) -> Option<AppendResponse> {
 
 fn describe_message(message: &Message) -> String {
     match message {
-        Message::Record { record, .. }
-        | Message::FirstRecord { record, .. }
-        | Message::ImportedRecord { record, request: None, .. } => {
-            format!("key update, epoch {}", record.stamp.primary_number())
+        Message::Definition { definition, .. }
+        | Message::FirstDefinition { definition, .. }
+        | Message::ImportedDefinition { definition, request: None, .. } => {
+            format!("key update, epoch {}", definition.stamp.primary_number())
         }
-        Message::MoveRequest { .. } | Message::ImportedRecord { .. } => "become primary?".to_owned(),
+        Message::MoveRequest { .. } | Message::ImportedDefinition { .. } => "become primary?".to_owned(),
         Message::MoveResponse { refusal: None, .. } => "ready to be primary".to_owned(),
         Message::MoveResponse { .. } => "cannot be primary".to_owned(),
         Message::Confirmation { .. } | Message::ImportReport { .. } => "material confirmed".to_owned(),

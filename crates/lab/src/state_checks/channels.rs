@@ -101,9 +101,9 @@ fn subject(message: &Message) -> Subject {
     }
     let key = message.key().expect("all other messages concern a key");
     match message {
-        Message::Record { .. } | Message::FirstRecord { .. } | Message::ImportedRecord { request: None, .. } => {
-            Subject::Definition(key)
-        }
+        Message::Definition { .. }
+        | Message::FirstDefinition { .. }
+        | Message::ImportedDefinition { request: None, .. } => Subject::Definition(key),
         Message::ImportReport { .. } => Subject::ImportReport(key),
         Message::Confirmation { .. } => Subject::Confirmation(key),
         Message::Tombstone { .. } | Message::Ended { .. } => Subject::Tombstone(key),
@@ -111,7 +111,7 @@ fn subject(message: &Message) -> Subject {
         | Message::MoveRequest { .. }
         | Message::MoveResponse { .. }
         | Message::Contribution { .. }
-        | Message::ImportedRecord { .. } => Subject::NeverReplaced,
+        | Message::ImportedDefinition { .. } => Subject::NeverReplaced,
     }
 }
 
@@ -169,7 +169,7 @@ impl ChannelHistory {
 
     fn record(&mut self, event: &Event) {
         match event {
-            Event::IdentityPut { record } => self.publish(&record.identity.name(), record.revision),
+            Event::IdentityPut { row } => self.publish(&row.identity.name(), row.revision),
             Event::IdentityDeleted { name, revision } => self.publish(name, *revision),
             Event::IdentitiesShared { with } => {
                 self.subscribers.insert(with.clone());

@@ -131,10 +131,10 @@ impl Seeded {
             Event::AliasCreated { alias, target, .. } => {
                 (alias_arn(region, target.account, alias), Creation { key: Some(*target), start, settings: [].into() })
             }
-            Event::IdentityPut { record } if undated_id(&record.identity).is_some() => {
+            Event::IdentityPut { row } if undated_id(&row.identity).is_some() => {
                 // An undated identity that no template created gets an empty ARN, which names no resource.
-                let arn = arn_if_from_template(&record.identity, region.partition()).unwrap_or_default();
-                (arn, Creation { key: None, start, settings: settings_of(&record.identity) })
+                let arn = arn_if_from_template(&row.identity, region.partition()).unwrap_or_default();
+                (arn, Creation { key: None, start, settings: settings_of(&row.identity) })
             }
             _ => return,
         };

@@ -9,9 +9,9 @@
 //! delivery on a copy of its state, and commits only the messages before the first one that would end such a state too
 //! early. The delay counts from the message's first arrival. Three kinds of messages are delayed:
 //!
-//! - a new replica's first confirmation to the primary Region, after which the primary's record enables the replica
-//! - the record that promotes a replica to primary during UpdatePrimaryRegion
-//! - the first record that the old primary receives from the new primary
+//! - a new replica's first confirmation to the primary Region, after which the primary's definition enables the replica
+//! - the definition that promotes a replica to primary during UpdatePrimaryRegion
+//! - the first definition that the old primary receives from the new primary
 //!
 //! With [`RequiredWaits`], so are the replicas' confirmations of an on-demand rotation's new material.
 //!
@@ -52,7 +52,7 @@ enum TransientPeriod {
     /// it from earlier, deleted replicas in that Region.
     Creating(KeyRef, Region, Stamp),
     /// The Updating state of this Region's key, identified by its incarnation and its epoch, a counter that grows when
-    /// the primary Region changes. A record can end this state only once per epoch.
+    /// the primary Region changes. A definition can end this state only once per epoch.
     Updating(KeyRef, Stamp, u64),
     /// A pending on-demand rotation, identified by its new material.
     Rotating(KeyRef, MaterialId),
@@ -195,8 +195,8 @@ fn ended_period(
             let creating = entry.confirmed.is_empty();
             creating.then(|| TransientPeriod::Creating(key, region.clone(), entry.incarnation))
         }
-        // This Region's key became the primary, or applied a record from the primary.
-        FamilyChange::SteppedUp | FamilyChange::RecordApplied => {
+        // This Region's key became the primary, or applied a definition from the primary.
+        FamilyChange::SteppedUp | FamilyChange::DefinitionApplied => {
             let updating = old_state == KeyState::Updating && new_state != KeyState::Updating;
             updating.then_some(TransientPeriod::Updating(key, family.incarnation, family.stamp.epoch))
         }

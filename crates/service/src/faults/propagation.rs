@@ -128,8 +128,8 @@ pub(crate) fn stores_in_transition(state: &State) -> usize {
 
 fn message_kind(message: &Message) -> &'static str {
     match message {
-        Message::MoveRequest { .. } | Message::ImportedRecord { request: Some(_), .. } => "move-request",
-        Message::Record { .. } | Message::FirstRecord { .. } | Message::ImportedRecord { .. } => "record",
+        Message::MoveRequest { .. } | Message::ImportedDefinition { request: Some(_), .. } => "move-request",
+        Message::Definition { .. } | Message::FirstDefinition { .. } | Message::ImportedDefinition { .. } => "record",
         Message::Confirmation { .. } => "confirmation",
         Message::Tombstone { .. } | Message::Ended { .. } => "deletion",
         Message::MoveResponse { .. } => "move-response",

@@ -51,8 +51,8 @@ pub fn last_managers(state: &State, query: &ManagerQuery, now: UnixMillis) -> La
     let callers = HypotheticalCallers { state, now };
     let removed = BTreeSet::from_iter(query.removed.iter().map(IdentityName::lowercased));
     let (mut leaving, mut staying) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
-    for record in state.identities().filter(|it| matches!(it.identity, Identity::User(_) | Identity::Role(_))) {
-        let name = record.identity.name();
+    for row in state.identities().filter(|it| matches!(it.identity, Identity::User(_) | Identity::Role(_))) {
+        let name = row.identity.name();
         let Some(caller) = callers.caller_for_identity(&name, SESSION) else { continue };
         if removed.contains(&name.lowercased()) {
             leaving.entry(caller.account).or_default().push((name, caller));

@@ -258,8 +258,8 @@ impl IdentityManager {
         for _ in 0..ATTEMPTS_MAX {
             let state = self.log.latest_identities().await?;
             let current = state.identity(name);
-            let expected = Some(current.map_or(ABSENT_REVISION, |record| record.revision));
-            let Some(identity) = change(current.map(|record| &record.identity))? else {
+            let expected = Some(current.map_or(ABSENT_REVISION, |row| row.revision));
+            let Some(identity) = change(current.map(|row| &row.identity))? else {
                 return Ok(false);
             };
             drop(state);
@@ -449,8 +449,8 @@ impl IdentityManager {
         let mut others = BTreeSet::from_iter(self.replication.look_up_remote_regions().await);
         // The change may be committed but not yet applied on this node.
         self.log.latest_identities().await?;
-        if let Some(record) = self.group.state().identity_replication() {
-            others.extend(record.subscribers.iter().cloned());
+        if let Some(row) = self.group.state().identity_replication() {
+            others.extend(row.subscribers.iter().cloned());
         }
         if planted::is(Bug::IdentityWaitPartial) {
             others = others.into_iter().take(1).collect();
@@ -474,7 +474,7 @@ impl IdentityManager {
     /// Waits until a Region subscribes to the identities and has the latest changes to these, or is removed.
     async fn wait_until_in_effect(&self, region: &Region, names: &[IdentityName]) {
         let waiting = self.replication.wait_for_progress(region, |state, progress| {
-            let is_subscribed = state.identity_replication().is_some_and(|record| record.subscribers.contains(region));
+            let is_subscribed = state.identity_replication().is_some_and(|row| row.subscribers.contains(region));
             let mut queued = names.iter().filter_map(|name| state.queued_identity_update(region, name));
             state.is_removed(region) || is_subscribed && queued.all(|number| number <= progress.in_effect)
         });

@@ -254,7 +254,7 @@ fn try_plan(state: &State, plan: &[PlannedIdentity<'_>], replace: bool) -> Resul
     let mut state = state.clone();
     for (planned, number) in plan.iter().zip(0..) {
         let name = planned.name();
-        let existing = state.identity(&name).map(|record| &record.identity);
+        let existing = state.identity(&name).map(|row| &row.identity);
         if !replace && (existing.is_some() || was_deleted(&state, &name)) {
             continue;
         }
@@ -457,7 +457,7 @@ impl IdentityManager {
     ) -> Result<ApplyOutcome, IdentityError> {
         let name = planned.name();
         let state = self.log.latest_identities().await?;
-        let existing = state.identity(&name).map(|record| &record.identity);
+        let existing = state.identity(&name).map(|row| &row.identity);
 
         if !replace {
             if was_deleted(&state, &name) {

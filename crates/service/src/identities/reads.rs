@@ -44,9 +44,9 @@ impl<'s> IdentityReads<'s> {
 
     /// Returns an identity, ignoring the case of its name.
     pub(crate) fn get(&mut self, name: IdentityName) -> Option<&'s Identity> {
-        let record = self.state.identity(&name);
-        self.record(name, record.map_or(ABSENT_REVISION, |record| record.revision));
-        record.map(|record| &record.identity)
+        let row = self.state.identity(&name);
+        self.record(name, row.map_or(ABSENT_REVISION, |row| row.revision));
+        row.map(|row| &row.identity)
     }
 
     /// Returns a user by its case-sensitive name.

@@ -160,10 +160,10 @@ impl BatchingWindow {
     }
 }
 
-/// Returns whether a request may be waiting for the delivery of this message. A record that replaces an untrimmed
-/// `FirstRecord` keeps that type, and only loses its chance to be batched.
+/// Returns whether a request may be waiting for the delivery of this message. A definition that replaces an untrimmed
+/// `FirstDefinition` keeps that type, and only loses its chance to be batched.
 fn is_awaited(message: &Message) -> bool {
-    matches!(message, Message::Identity(_) | Message::FirstRecord { .. })
+    matches!(message, Message::Identity(_) | Message::FirstDefinition { .. })
 }
 
 /// Another Region's acknowledgement that its log contains all messages up to a number.

@@ -1,8 +1,8 @@
 //! Detects that an unrelated key in another Region has the ID that a new replica needs.
 //!
-//! Tests and seed files can choose key IDs. A Region ignores the record of a replica whose ID is taken, but its receipt
-//! does not say so. ReplicateKey therefore looks the key up twice: before it changes anything, and again while the record
-//! is on its way. Each lookup runs beside a wait that the request has anyway, and so adds no round trip.
+//! Tests and seed files can choose key IDs. A Region ignores the definition of a replica whose ID is taken, but its
+//! receipt does not say so. ReplicateKey therefore looks the key up twice: before it changes anything, and again while
+//! the definition is on its way. Each lookup runs beside a wait that the request has anyway, and so adds no round trip.
 
 use futures_util::StreamExt as _;
 use futures_util::future::try_join;
@@ -50,7 +50,8 @@ impl Replication {
         occupant.map_or(Ok(()), |occupant| occupant.require_not_unrelated(replica))
     }
 
-    /// Waits for the `delivery` of a replica's record, and fails if an unrelated key took the ID first. Has no time limit.
+    /// Waits for the `delivery` of a replica's definition, and fails if an unrelated key took the ID first. Has no time
+    /// limit.
     pub(crate) async fn require_created(
         &self,
         replica: &NewReplica<'_>,

@@ -171,14 +171,14 @@ impl Operations {
     ) -> Result<ReplicateKeyOutput, ServiceError> {
         let (family, sent_messages) = added_replica(events)?;
         let created = sent_messages.iter().find_map(|(_, message)| match message {
-            Message::FirstRecord { created, .. } => Some(*created),
+            Message::FirstDefinition { created, .. } => Some(*created),
             _ => None,
         });
 
         let primary = state.key(key).ok_or_else(|| missing_event("ReplicateKey"))?;
         let metadata = KeyMetadata {
             arn: key_arn(to, key.account, key.id),
-            // `FirstRecord` is the message that creates the replica. Before `Feature::ReplicaCreationDate`,
+            // `FirstDefinition` is the message that creates the replica. Before `Feature::ReplicaCreationDate`,
             // it is not sent, and the replica sets its own creation date. Report the current time then.
             created: created.unwrap_or_else(|| state.region_time(self.world.clock.now())),
             enabled: false,

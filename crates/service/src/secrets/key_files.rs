@@ -116,13 +116,13 @@ impl Secrets {
             let first = FIRST_DOMAIN_KEY_VERSION;
             return (BTreeSet::from([first]), first);
         }
-        let needed = state.domain_key_versions().filter(|(version, record)| {
+        let needed = state.domain_key_versions().filter(|(version, row)| {
             let in_memory = self.keyring.version(*version);
-            let is_unneeded = match record.stage {
-                DomainKeyStage::Withdrawn => record.confirmed.contains(&node),
+            let is_unneeded = match row.stage {
+                DomainKeyStage::Withdrawn => row.confirmed.contains(&node),
                 stage => stage == DomainKeyStage::Destroyed,
             };
-            !is_unneeded && in_memory.is_some_and(|secret| secret.fingerprint() == record.fingerprint)
+            !is_unneeded && in_memory.is_some_and(|secret| secret.fingerprint() == row.fingerprint)
         });
         let needed = needed.map(|(version, _)| version).collect();
         (needed, state.active_domain_key_version())

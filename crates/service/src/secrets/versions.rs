@@ -26,10 +26,10 @@ impl Secrets {
     /// Returns why this node cannot unseal its Region's secrets, if it lacks a version that is in use.
     pub(crate) fn missing_version(&self) -> Option<String> {
         let state = self.group.state();
-        let (version, _) = state.domain_key_versions().find(|(version, record)| {
+        let (version, _) = state.domain_key_versions().find(|(version, row)| {
             let held = self.keyring.version(*version);
-            held.is_none_or(|held| held.fingerprint() != record.fingerprint)
-                && match record.stage {
+            held.is_none_or(|held| held.fingerprint() != row.fingerprint)
+                && match row.stage {
                     DomainKeyStage::Active => true,
                     DomainKeyStage::Retired { .. } => state.count_sealed_under(*version) > 0,
                     _ => false,

@@ -31,7 +31,7 @@ impl Caller {
 impl State {
     /// Fails if an identity is not at the `expected` revision. Revision 0 means that it does not exist.
     pub fn check_revision(&self, name: &IdentityName, expected: u64) -> Result<(), Refusal> {
-        let revision = self.identity(name).map_or(0, |record| record.revision);
+        let revision = self.identity(name).map_or(0, |row| row.revision);
         if revision == expected { Ok(()) } else { Err(Refusal::IdentityChanged { name: name.clone(), revision }) }
     }
 

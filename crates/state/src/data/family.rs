@@ -1,9 +1,10 @@
 //! The data of multi-Region keys: each Region's copy of a family, and the messages that Regions send each other.
 //!
 //! A [`Family`] has at most one member per Region. The shared properties are always sent as a whole [`FamilyDefinition`],
-//! which only the primary's Region writes. The record's [`Stamp`] increases with every change, and a Region accepts a
-//! record only if its stamp is greater than that of the Region's copy. A record that is late, duplicated or superseded
-//! by a newer primary therefore changes nothing. The `multi_region` module decides the effect of each message.
+//! which only the primary's Region writes. The definition's [`Stamp`] increases with every change, and a Region accepts
+//! a definition only if its stamp is greater than that of the Region's copy. A definition that is late, duplicated or
+//! superseded by a newer primary therefore changes nothing. The `multi_region` module decides the effect of each
+//! message.
 //!
 //! Callers can choose key IDs, so unrelated families can have the same key ID, at the same time or in succession. Every
 //! stamp therefore includes a *family ID*, so that a message about one family is never applied to another.
@@ -26,14 +27,14 @@ use crate::data::key::{Key, KeyRef, MaterialVersion};
 use crate::data::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
 use crate::refusal::Refusal;
 
-/// The version number of a family record. Stamps are ordered by epoch and then by version, and can be compared only
+/// The version number of a family definition. Stamps are ordered by epoch and then by version, and can be compared only
 /// within one family.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// Increases when a primary steps down. The upper bits are the family ID, which is 0 for families that were created
     /// below [`Feature::FamilyIds`].
     pub epoch: u64,
-    /// Increases with every change to the record.
+    /// Increases with every change to the definition.
     pub version: u64,
 }
 
@@ -47,7 +48,7 @@ impl Stamp {
         self.epoch >> PRIMARY_NUMBER_BITS
     }
 
-    /// Returns the number of the primary that wrote the record, counted from 1.
+    /// Returns the number of the primary that wrote the definition, counted from 1.
     pub fn primary_number(self) -> u64 {
         self.epoch & ((1 << PRIMARY_NUMBER_BITS) - 1)
     }
@@ -69,8 +70,8 @@ impl Stamp {
 /// A member's entry in the *roster*, the primary's list of all members. It stays until the member's key is deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RosterEntry {
-    /// The stamp of the record that added the member. It distinguishes the member from an earlier, deleted one in the
-    /// same Region.
+    /// The stamp of the definition that added the member. It distinguishes the member from an earlier, deleted one in
+    /// the same Region.
     pub incarnation: Stamp,
     /// The material versions that the member's Region has confirmed storing.
     pub confirmed: BTreeSet<MaterialId>,
@@ -92,19 +93,19 @@ pub struct ReplicaSettings {
 
 /// One Region's copy of a multi-Region key's *family*: the primary key and its replicas, which are its *members*.
 ///
-/// The members' shared properties form the *record*, which only the primary's Region writes. Each change increases the
-/// record's *stamp*, whose *epoch* increases with each new primary. The record's *roster* lists each member with the
-/// key material that the member has *confirmed* storing. A member's *incarnation* is the stamp at which it joined,
-/// which distinguishes it from an earlier, deleted member in the same Region.
+/// The members' shared properties form the *definition*, which only the primary's Region writes. Each change increases
+/// the definition's *stamp*, whose *epoch* increases with each new primary. The definition's *roster* lists each member
+/// with the key material that the member has *confirmed* storing. A member's *incarnation* is the stamp at which it
+/// joined, which distinguishes it from an earlier, deleted member in the same Region.
 ///
 /// For example, ReplicateKey in us-east-1 adds eu-west-1 to the roster, with no confirmed material, and sends the
-/// record together with the material. eu-west-1 creates the replica and sends a confirmation. us-east-1 enters that
-/// into the roster and sends the record again, which enables the replica.
+/// definition together with the material. eu-west-1 creates the replica and sends a confirmation. us-east-1 enters that
+/// into the roster and sends the definition again, which enables the replica.
 ///
 /// A primary that never had a replica has no `Family`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Family {
-    /// The stamp of the last record that this Region wrote or accepted.
+    /// The stamp of the last definition that this Region wrote or accepted.
     pub stamp: Stamp,
     /// The primary's Region.
     pub primary: Region,
@@ -140,11 +141,11 @@ pub enum Transition {
         /// The Region of the primary that requested the move.
         from: Region,
     },
-    /// This member is no longer the primary, and has not yet received a record from the new primary.
+    /// This member is no longer the primary, and has not yet received a definition from the new primary.
     SteppedDown,
     /// An operator is reconciling the family. No member is the primary, not even the one that the family names.
     Recovering {
-        /// The stamp of the last record that this member had from a primary.
+        /// The stamp of the last definition that this member had from a primary.
         since: Stamp,
     },
 }
@@ -160,9 +161,9 @@ pub struct FamilyDefinition {
     pub usage: KeyUsage,
     /// The origin of the key material.
     pub origin: Origin,
-    /// The record's version number.
+    /// The definition's version number.
     pub stamp: Stamp,
-    /// The primary's Region as of this record.
+    /// The primary's Region as of this definition.
     pub primary: Region,
     /// All members, by Region.
     pub roster: Arc<BTreeMap<Region, RosterEntry>>,
@@ -218,7 +219,7 @@ impl SharedRotation {
 pub struct AwaitedImport {
     /// The version's ID.
     pub material: MaterialId,
-    /// The stamp of the record that first announced the version. It changes if the version is deleted and imported
+    /// The stamp of the definition that first announced the version. It changes if the version is deleted and imported
     /// again.
     pub since: Stamp,
     /// The members whose latest report is that they have the version, with their incarnations.
@@ -249,10 +250,10 @@ pub struct SharedImports {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names of some fields describe them")]
 pub enum Message {
-    /// From the primary to a replica: the current family record.
-    Record {
-        /// The family record.
-        record: Arc<FamilyDefinition>,
+    /// From the primary to a replica: the current family definition.
+    Definition {
+        /// The family definition.
+        definition: Arc<FamilyDefinition>,
         /// The material versions that the receiver has not confirmed, sealed for the Region whose log holds the
         /// message.
         materials: Vec<MaterialVersion>,
@@ -271,12 +272,12 @@ pub enum Message {
         /// The incarnation of the sending member.
         incarnation: Stamp,
     },
-    /// From the primary to a replica: a request to become the primary. The receiver applies the enclosed record before
-    /// it decides.
+    /// From the primary to a replica: a request to become the primary. The receiver applies the enclosed definition
+    /// before it decides.
     MoveRequest {
-        /// The family record.
-        record: Arc<FamilyDefinition>,
-        /// The material versions that the receiver has not confirmed, as in [`Message::Record`].
+        /// The family definition.
+        definition: Arc<FamilyDefinition>,
+        /// The material versions that the receiver has not confirmed, as in [`Message::Definition`].
         materials: Vec<MaterialVersion>,
         /// The caller of UpdatePrimaryRegion.
         caller: Caller,
@@ -284,18 +285,19 @@ pub enum Message {
     /// From a replica to the primary: the response to a `MoveRequest`.
     MoveResponse {
         key: KeyRef,
-        /// The stamp of the request's record.
+        /// The stamp of the request's definition.
         at: Stamp,
         /// The reason for rejecting the request, or `None` if the replica accepts it.
         refusal: Option<Refusal>,
     },
-    /// A `Record` or a `MoveRequest` with the details of imported material. The material itself never crosses Regions.
-    ImportedRecord {
-        /// The family record.
-        record: Arc<FamilyDefinition>,
+    /// A `Definition` or a `MoveRequest` with the details of imported material. The material itself never crosses
+    /// Regions.
+    ImportedDefinition {
+        /// The family definition.
+        definition: Arc<FamilyDefinition>,
         /// The shared details of the imported material.
         imports: Arc<SharedImports>,
-        /// The caller of UpdatePrimaryRegion if this is a `MoveRequest`, or `None` for a `Record`.
+        /// The caller of UpdatePrimaryRegion if this is a `MoveRequest`, or `None` for a `Definition`.
         request: Option<Caller>,
     },
     /// From a replica to the primary: whether the replica has the awaited version of imported material.
@@ -303,8 +305,8 @@ pub enum Message {
         key: KeyRef,
         /// The incarnation of the sending member.
         incarnation: Stamp,
-        /// The epoch of the last record that the replica accepted. A later primary ignores the report, and gets a new
-        /// one.
+        /// The epoch of the last definition that the replica accepted. A later primary ignores the report, and gets a
+        /// new one.
         epoch: u64,
         /// The [`AwaitedImport::since`] of the import that the report is about.
         since: Stamp,
@@ -323,12 +325,12 @@ pub enum Message {
         /// The time of the deletion by the sending Region's clock. If the member's tombstone has none, a later time.
         at: UnixMillis,
     },
-    /// From the primary to the Region of a new replica: a `Record` or an `ImportedRecord` with the replica's creation
-    /// date. Sent instead of those messages from [`Feature::ReplicaCreationDate`] on.
-    FirstRecord {
-        /// The family record.
-        record: Arc<FamilyDefinition>,
-        /// The material versions that the receiver has not confirmed, as in [`Message::Record`].
+    /// From the primary to the Region of a new replica: a `Definition` or an `ImportedDefinition` with the replica's
+    /// creation date. Sent instead of those messages from [`Feature::ReplicaCreationDate`] on.
+    FirstDefinition {
+        /// The family definition.
+        definition: Arc<FamilyDefinition>,
+        /// The material versions that the receiver has not confirmed, as in [`Message::Definition`].
         materials: Vec<MaterialVersion>,
         /// The shared details of the imported material.
         imports: Arc<SharedImports>,
@@ -338,7 +340,7 @@ pub enum Message {
     /// To the future primary of a family that is being reconciled: everything that a member has.
     Contribution {
         /// The family as the member knows it.
-        record: Arc<FamilyDefinition>,
+        definition: Arc<FamilyDefinition>,
         /// Every version that the member holds, unless the material is imported.
         materials: Vec<MaterialVersion>,
     },
@@ -348,7 +350,7 @@ pub enum Message {
 /// with the same subject.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
-    Record(KeyRef),
+    Definition(KeyRef),
     Confirmation(KeyRef),
     Tombstone(KeyRef),
     ImportReport(KeyRef),
@@ -364,38 +366,38 @@ impl Message {
                 None => update.name.level(),
             },
             Self::Ended { .. } => Feature::DatedTombstones.level(),
-            Self::FirstRecord { .. } => Feature::ReplicaCreationDate.level(),
+            Self::FirstDefinition { .. } => Feature::ReplicaCreationDate.level(),
             Self::Contribution { .. } => Feature::Reconciliation.level(),
-            Self::Record { .. }
+            Self::Definition { .. }
             | Self::Confirmation { .. }
             | Self::Tombstone { .. }
             | Self::MoveRequest { .. }
             | Self::MoveResponse { .. }
-            | Self::ImportedRecord { .. }
+            | Self::ImportedDefinition { .. }
             | Self::ImportReport { .. } => 1,
         }
     }
 
-    /// Converts a `Record`, or an `ImportedRecord` without a request, to a `FirstRecord` that carries the new replica's
-    /// creation date. Returns other messages unchanged.
+    /// Converts a `Definition`, or an `ImportedDefinition` without a request, to a `FirstDefinition` that carries the
+    /// new replica's creation date. Returns other messages unchanged.
     pub(crate) fn with_creation_date(self, created: UnixMillis) -> Self {
         let no_imports = Arc::<SharedImports>::default;
-        let (record, materials, imports) = match self {
-            Self::Record { record, materials } => (record, materials, no_imports()),
-            Self::ImportedRecord { record, imports, request: None } => (record, Vec::new(), imports),
+        let (definition, materials, imports) = match self {
+            Self::Definition { definition, materials } => (definition, materials, no_imports()),
+            Self::ImportedDefinition { definition, imports, request: None } => (definition, Vec::new(), imports),
             other => return other,
         };
-        Self::FirstRecord { record, materials, imports, created }
+        Self::FirstDefinition { definition, materials, imports, created }
     }
 
     /// Returns the key that the message is about, or `None` if it is about an identity.
     pub fn key(&self) -> Option<KeyRef> {
         Some(match self {
-            Self::Record { record, .. }
-            | Self::MoveRequest { record, .. }
-            | Self::ImportedRecord { record, .. }
-            | Self::Contribution { record, .. }
-            | Self::FirstRecord { record, .. } => record.key,
+            Self::Definition { definition, .. }
+            | Self::MoveRequest { definition, .. }
+            | Self::ImportedDefinition { definition, .. }
+            | Self::Contribution { definition, .. }
+            | Self::FirstDefinition { definition, .. } => definition.key,
             Self::Confirmation { key, .. }
             | Self::Tombstone { key, .. }
             | Self::MoveResponse { key, .. }
@@ -408,16 +410,16 @@ impl Message {
     /// Returns the message's subject, or `None` for a message that a later one must never replace.
     pub(crate) fn subject(&self) -> Option<Subject> {
         match self {
-            Self::Record { record, .. }
-            | Self::FirstRecord { record, .. }
-            | Self::ImportedRecord { record, request: None, .. } => Some(Subject::Record(record.key)),
+            Self::Definition { definition, .. }
+            | Self::FirstDefinition { definition, .. }
+            | Self::ImportedDefinition { definition, request: None, .. } => Some(Subject::Definition(definition.key)),
             Self::Confirmation { key, .. } => Some(Subject::Confirmation(*key)),
             Self::Tombstone { key, .. } | Self::Ended { key, .. } => Some(Subject::Tombstone(*key)),
             Self::ImportReport { key, .. } => Some(Subject::ImportReport(*key)),
             Self::Identity(update) => Some(Subject::Identity(update.name.lowercased())),
             Self::MoveRequest { .. }
             | Self::MoveResponse { .. }
-            | Self::ImportedRecord { .. }
+            | Self::ImportedDefinition { .. }
             | Self::Contribution { .. } => None,
         }
     }
@@ -439,7 +441,7 @@ impl Family {
         matches!(self.transition, Transition::Recovering { .. })
     }
 
-    /// Returns the stamp of the last record that a primary wrote, as far as this member knows.
+    /// Returns the stamp of the last definition that a primary wrote, as far as this member knows.
     pub(crate) fn last_written(&self) -> Stamp {
         match self.transition {
             Transition::Recovering { since } => since,
@@ -447,16 +449,16 @@ impl Family {
         }
     }
 
-    /// Returns the family record, and the material that the member in `region` has not confirmed. Imported material is
-    /// never included, because callers import it into each member.
-    pub(crate) fn record_for(
+    /// Returns the family definition, and the material that the member in `region` has not confirmed. Imported material
+    /// is never included, because callers import it into each member.
+    pub(crate) fn definition_for(
         &self,
         key: &Key,
         rotation: &Rotation,
         region: &Region,
     ) -> (Arc<FamilyDefinition>, Vec<MaterialVersion>) {
-        let record = self.record(key, rotation);
-        (record, self.materials_for(key, rotation, region))
+        let definition = self.definition(key, rotation);
+        (definition, self.materials_for(key, rotation, region))
     }
 
     /// Returns the material versions that the member in `region` has not confirmed, or none for imported material.
@@ -471,8 +473,8 @@ impl Family {
         }
     }
 
-    /// Builds the family record from this Region's copy of the family.
-    pub(crate) fn record(&self, key: &Key, rotation: &Rotation) -> Arc<FamilyDefinition> {
+    /// Builds the family definition from this Region's copy of the family.
+    pub(crate) fn definition(&self, key: &Key, rotation: &Rotation) -> Arc<FamilyDefinition> {
         Arc::new(FamilyDefinition {
             key: key.reference(),
             spec: key.spec,
@@ -486,30 +488,30 @@ impl Family {
         })
     }
 
-    /// Returns a `Record` message for every member except the one in `own_region`.
-    pub(crate) fn record_messages(
+    /// Returns a `Definition` message for every member except the one in `own_region`.
+    pub(crate) fn definition_messages(
         &self,
         key: &Key,
         rotation: &Rotation,
         own_region: &Region,
     ) -> Vec<(Region, Message)> {
-        let record = self.record(key, rotation);
+        let definition = self.definition(key, rotation);
         let mut others: Vec<_> = self.roster.keys().filter(|region| *region != own_region).collect();
         // This deliberate defect, which only tests enable, makes the order of the messages nondeterministic.
         if planted::is(Bug::HashMapInState) {
             others = std::collections::HashSet::<_>::from_iter(others).into_iter().collect();
         }
-        let message = |region| Message::Record {
-            record: Arc::clone(&record),
+        let message = |region| Message::Definition {
+            definition: Arc::clone(&definition),
             materials: self.materials_for(key, rotation, region),
         };
         others.into_iter().map(|region| (region.clone(), message(region))).collect()
     }
 
-    /// Returns the `Record` message for the member in `region`.
-    pub(crate) fn record_message(&self, key: &Key, rotation: &Rotation, region: &Region) -> Message {
-        let (record, materials) = self.record_for(key, rotation, region);
-        Message::Record { record, materials }
+    /// Returns the `Definition` message for the member in `region`.
+    pub(crate) fn definition_message(&self, key: &Key, rotation: &Rotation, region: &Region) -> Message {
+        let (definition, materials) = self.definition_for(key, rotation, region);
+        Message::Definition { definition, materials }
     }
 }
 

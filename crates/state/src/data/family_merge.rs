@@ -1,4 +1,4 @@
-//! Merges two records of a family whose histories may have diverged.
+//! Merges two definitions of a family whose histories may have diverged.
 //!
 //! [`Family`](crate::Family) defines the terms for a multi-Region key. Histories diverge when a Region loses part of
 //! its log and then rotates the key again.
@@ -9,27 +9,27 @@ use crate::data::family::FamilyDefinition;
 use crate::data::rotation::CompletedRotation;
 
 impl FamilyDefinition {
-    /// Returns this record, extended by every material version that only `other` lists. Returns `None` if there is no
-    /// such version.
+    /// Returns this definition, extended by every material version that only `other` lists. Returns `None` if there is
+    /// no such version.
     ///
     /// A pending version counts, because a primary that has since lost its log may have encrypted with it. If the
-    /// histories have diverged, this record's current version stays current.
+    /// histories have diverged, this definition's current version stays current.
     pub(crate) fn merged_with(&self, other: &Self) -> Option<Self> {
-        let pending_id = |record: &Self| record.rotation.pending.map(|(id, ..)| id);
+        let pending_id = |definition: &Self| definition.rotation.pending.map(|(id, ..)| id);
         let is_listed = |id: &MaterialId| self.materials.contains(id);
         let knows_other_pending = pending_id(other).is_none_or(|id| is_listed(&id) || pending_id(self) == Some(id));
         if knows_other_pending && other.materials.iter().all(is_listed) {
             return None;
         }
 
-        // If `other` has all of this record's versions, adopt its order, and thereby its current version.
+        // If `other` has all of this definition's versions, adopt its order, and thereby its current version.
         let is_behind = self.materials.iter().all(|id| other.materials.contains(id));
         let mut merged = self.clone();
         if is_behind {
             merged.materials.clone_from(&other.materials);
         }
 
-        // Keep the first pending rotation that neither record has completed.
+        // Keep the first pending rotation that neither definition has completed.
         let pending_rotations = [self.rotation.pending, other.rotation.pending];
         let pending = pending_rotations
             .into_iter()

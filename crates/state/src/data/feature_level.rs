@@ -42,7 +42,7 @@ pub enum Feature {
     KeyStores,
     /// Two Regions can resume their exchange of messages after one has lost part of its log.
     ChannelResumption,
-    /// A Region that has lost a primary key or its family recreates it from a replica's record.
+    /// A Region that has lost a primary key or its family recreates it from a replica's definition.
     PrimaryRecreation,
     /// Accounts can belong to an organization.
     Organizations,
@@ -56,7 +56,7 @@ pub enum Feature {
     IsoPartitions,
     /// Diverged multi-Region keys can be reconciled, and Regions can be removed.
     Reconciliation,
-    /// A member keeps material that a newer record does not list, and repairs the effects of a log loss.
+    /// A member keeps material that a newer definition does not list, and repairs the effects of a log loss.
     MaterialMerge,
     /// Every Region remembers deleted identities. Before, only the home does.
     ReplicatedTombstones,

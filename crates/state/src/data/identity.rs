@@ -491,8 +491,8 @@ pub struct IdentityUpdate {
 }
 
 impl IdentityUpdate {
-    pub(crate) fn of(record: &IdentityRow) -> Self {
-        Self { name: record.identity.name(), revision: record.revision, identity: Some(record.identity.clone()) }
+    pub(crate) fn of(row: &IdentityRow) -> Self {
+        Self { name: row.identity.name(), revision: row.revision, identity: Some(row.identity.clone()) }
     }
 
     pub(crate) const fn deletion(name: IdentityName, revision: u64) -> Self {

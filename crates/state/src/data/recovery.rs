@@ -15,7 +15,7 @@ use crate::data::identity::{IdentityName, IdentityUpdate};
 use crate::data::key::KeyRef;
 use crate::data::rotation::AutomaticRotation;
 
-/// The maximum number of families in one [`RecoveryStep::Families`]. Each sends records with all of its material.
+/// The maximum number of families in one [`RecoveryStep::Families`]. Each sends definitions with all of its material.
 pub const FAMILY_STEPS_MAX: usize = 64;
 
 /// One step of a recovery procedure in one Region. Repeating a step changes nothing.
@@ -90,7 +90,8 @@ impl RecoveryStep {
     }
 }
 
-/// The record of a log loss. It separates what a Region had at the moment of the loss from what it has done since.
+/// A log loss that a Region tracks. It separates what a Region had at the moment of the loss from what it has done
+/// since.
 ///
 /// Stored: the order and types of the fields are the format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -311,8 +311,8 @@ impl Message {
     /// Returns every sealed secret in the message, including empty ones.
     pub fn sealed_secrets(&self) -> Box<dyn Iterator<Item = &SealedMaterial> + '_> {
         match self {
-            Self::Record { materials, .. }
-            | Self::FirstRecord { materials, .. }
+            Self::Definition { materials, .. }
+            | Self::FirstDefinition { materials, .. }
             | Self::Contribution { materials, .. }
             | Self::MoveRequest { materials, .. } => Box::new(materials.iter().map(|material| &material.sealed)),
             Self::Identity(update) => Box::new(update.sealed_secrets()),
@@ -320,7 +320,7 @@ impl Message {
             | Self::Tombstone { .. }
             | Self::Ended { .. }
             | Self::MoveResponse { .. }
-            | Self::ImportedRecord { .. }
+            | Self::ImportedDefinition { .. }
             | Self::ImportReport { .. } => Box::new(std::iter::empty()),
         }
     }
@@ -328,11 +328,11 @@ impl Message {
     /// Returns every sealed secret in the message, with its binding.
     pub fn secrets_mut(&mut self) -> Vec<(SecretBinding, &mut SealedMaterial)> {
         match self {
-            Self::Record { record, materials }
-            | Self::Contribution { record, materials }
-            | Self::FirstRecord { record, materials, .. }
-            | Self::MoveRequest { record, materials, .. } => {
-                let key = record.key;
+            Self::Definition { definition, materials }
+            | Self::Contribution { definition, materials }
+            | Self::FirstDefinition { definition, materials, .. }
+            | Self::MoveRequest { definition, materials, .. } => {
+                let key = definition.key;
                 materials.iter_mut().map(|m| material_secret(key, m)).collect()
             }
             Self::Identity(update) => Arc::make_mut(update).secrets_mut(),
@@ -340,7 +340,7 @@ impl Message {
             | Self::Tombstone { .. }
             | Self::Ended { .. }
             | Self::MoveResponse { .. }
-            | Self::ImportedRecord { .. }
+            | Self::ImportedDefinition { .. }
             | Self::ImportReport { .. } => Vec::new(),
         }
     }
@@ -355,8 +355,7 @@ impl State {
     pub fn count_sealed_under(&self, version: u32) -> u64 {
         let keys = self.keys_after(None).map(|key| count_under(version, self.key_secrets(key.reference())));
         let queued = self.all_queued_messages().map(|(_, _, message)| count_under(version, message.sealed_secrets()));
-        let identities =
-            self.identity_table().iter().map(|record| count_under(version, record.identity.sealed_secrets()));
+        let identities = self.identity_table().iter().map(|row| count_under(version, row.identity.sealed_secrets()));
         let stores = self.key_stores_in_region().map(|store| count_under(version, store.secrets()));
         let staged = self.staging().versions();
         let staged = staged.map(|(_, update)| count_under(version, update.sealed_secrets()));
@@ -394,13 +393,13 @@ impl State {
         let queued =
             self.all_queued_messages().filter(move |(_, _, message)| message.sealed_secrets().any(is_other_version));
         let identities =
-            self.identity_table().iter().filter(move |record| record.identity.sealed_secrets().any(is_other_version));
+            self.identity_table().iter().filter(move |row| row.identity.sealed_secrets().any(is_other_version));
         let stores = self.key_stores_in_region().filter(move |store| store.secrets().into_iter().any(is_other_version));
         let staged = self.staging().versions().filter(move |(_, update)| update.sealed_secrets().any(is_other_version));
 
         keys.map(SecretLocation::Key)
             .chain(queued.map(|(to, number, _)| SecretLocation::Outbox(to.clone(), number)))
-            .chain(identities.map(|record| SecretLocation::Identity(record.identity.name())))
+            .chain(identities.map(|row| SecretLocation::Identity(row.identity.name())))
             .chain(stores.map(|store| SecretLocation::KeyStore(store.reference())))
             .chain(staged.map(|(from, update)| SecretLocation::StagedIdentity(from.clone(), update.name.clone())))
     }
@@ -441,7 +440,7 @@ impl State {
                 None => Vec::new(),
             },
             SecretLocation::Identity(name) => match self.identity(name) {
-                Some(record) => nonempty(identity_secrets(&mut record.identity.clone())),
+                Some(row) => nonempty(identity_secrets(&mut row.identity.clone())),
                 None => Vec::new(),
             },
             SecretLocation::StagedIdentity(from, name) => match self.staging().version(from, name) {
@@ -481,11 +480,11 @@ impl State {
                 }
             }
             SecretLocation::Identity(owner) => {
-                if let Some(record) = self.identity(owner) {
-                    let mut record = Arc::clone(record);
-                    let identity = &mut Arc::make_mut(&mut record).identity;
+                if let Some(row) = self.identity(owner) {
+                    let mut row = Arc::clone(row);
+                    let identity = &mut Arc::make_mut(&mut row).identity;
                     identity.secrets_mut().into_iter().for_each(|(_, sealed)| replace(sealed));
-                    self.put(Row::Identity(record));
+                    self.put(Row::Identity(row));
                 }
             }
             SecretLocation::StagedIdentity(from, name) => {

@@ -155,8 +155,8 @@ impl Steps {
     fn finish_with_put(mut self, identity: Identity, existing: Option<&Identity>) -> Vec<Event> {
         if existing != Some(&identity) {
             let revision = next_revision(&self.state);
-            let record = IdentityRow { revision, identity };
-            self.events.push(Event::IdentityPut { record });
+            let row = IdentityRow { revision, identity };
+            self.events.push(Event::IdentityPut { row });
         }
         self.events
     }
@@ -188,7 +188,7 @@ pub(crate) fn change(
 }
 
 fn is_in_instance_profile(state: &State, name: &IdentityName) -> bool {
-    let Some(Identity::Role(role)) = state.identity(name).map(|record| &record.identity) else {
+    let Some(Identity::Role(role)) = state.identity(name).map(|row| &row.identity) else {
         return false;
     };
     let mut profiles = state.identities_like(IdentityName::InstanceProfile(role.account, String::new()));
@@ -229,7 +229,7 @@ fn replace(state: &State, deleted: Option<&IdentityName>, identity: Option<&Iden
         .cloned()
         .or(identity.map(Identity::name))
         .and_then(|name| state.identity(&name))
-        .map(|record| &record.identity);
+        .map(|row| &row.identity);
     steps.delete_access_keys(previous, identity);
 
     // A renamed user's IDs are free only after the deletion.
@@ -252,7 +252,7 @@ fn check_put<'s>(state: &'s State, identity: &Identity, writer: Writer) -> Resul
         Writer::SeedFile => validation::check_seeded(identity)?,
         Writer::Operator | Writer::IamApi => validation::check(identity, state.has(Feature::ParseErrorCauses))?,
     }
-    let existing = state.identity(&name).map(|record| &record.identity);
+    let existing = state.identity(&name).map(|row| &row.identity);
     // The lookup ignores case, so it can find an identity whose name is spelled differently.
     if existing.is_some_and(|existing| existing.name() != name) {
         return Err(invalid(&name, "another's name differs in the case of letters alone"));
@@ -433,7 +433,7 @@ fn check_delete<'s>(
     name: &IdentityName,
     successor: Option<&Identity>,
 ) -> Result<&'s Identity, Refusal> {
-    let Some(record) = state.identity(name) else {
+    let Some(row) = state.identity(name) else {
         return Err(Refusal::NoSuchIdentity { name: name.clone() });
     };
 
@@ -445,7 +445,7 @@ fn check_delete<'s>(
         }
     }
 
-    if let Identity::Policy(policy) = &record.identity {
+    if let Identity::Policy(policy) = &row.identity {
         let arns = state.iam_settings(policy.account).flat_map(|(_, iam)| iam.policy_arns());
         if arns.filter_map(|arn| state.managed_policy(arn)).any(|used| used.id == policy.id) {
             return Err(invalid(name, "it is attached to a user or role"));
@@ -453,14 +453,14 @@ fn check_delete<'s>(
     }
 
     // A missing group might have had a Deny, so its members would be denied everything.
-    if let Identity::Group(group) = &record.identity
+    if let Identity::Group(group) = &row.identity
         && successor.and_then(Identity::unique_id) != Some(&group.id)
         && state.users(group.account).any(|user| user.iam.groups.contains(&group.id))
     {
         return Err(invalid(name, "it still has members"));
     }
 
-    Ok(&record.identity)
+    Ok(&row.identity)
 }
 
 /// Decides `ShareIdentities`, which sends all identities and all later changes to another Region.

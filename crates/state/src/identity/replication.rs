@@ -123,8 +123,8 @@ pub(super) fn follow(state: &mut State, home: &Region, revision: u64) {
 /// Applies an identity event to the state.
 pub(crate) fn evolve(state: &mut State, event: &Event) {
     match event {
-        Event::IdentityPut { record } => {
-            let update = IdentityUpdate::of(record);
+        Event::IdentityPut { row } => {
+            let update = IdentityUpdate::of(row);
             identity_merge::record_edit(state, &update);
             publish(state, update);
         }
@@ -172,9 +172,9 @@ pub(crate) fn resend(state: &mut State, others: &[Region]) {
     replication.revision += REVISIONS_SKIPPED;
     state.put(Row::IdentityReplication(replication));
     let all: Vec<_> = state.identities().cloned().collect();
-    for record in all {
+    for row in all {
         let revision = next_revision(state);
-        publish(state, IdentityUpdate { revision, ..IdentityUpdate::of(&record) });
+        publish(state, IdentityUpdate { revision, ..IdentityUpdate::of(&row) });
     }
 }
 
@@ -215,9 +215,9 @@ fn store(state: &mut State, update: &IdentityUpdate) {
         _ => return,
     };
     if state.has(Feature::PermanentTombstones) {
-        for record in state.identity_table().voided(id) {
+        for row in state.identity_table().voided(id) {
             // This is the lowest revision that the name's real tombstone can have, so a later user of the name wins.
-            replace(state, &IdentityUpdate::deletion(record.identity.name(), record.revision + 1));
+            replace(state, &IdentityUpdate::deletion(row.identity.name(), row.revision + 1));
         }
     }
 }

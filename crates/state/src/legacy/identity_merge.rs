@@ -30,7 +30,7 @@ pub(crate) fn merge(state: &State, from: &Region, theirs: &IdentityUpdate) -> Ve
     // (`u64::MAX`), so no later merge restores them.
     let mut versions = Vec::new();
     if let (IdentityName::Account(account), None) = (&merged.name, &merged.identity) {
-        let names = state.identities().map(|record| record.identity.name());
+        let names = state.identities().map(|row| row.identity.name());
         let users_and_roles = names.filter(
             |name| matches!(name, IdentityName::User(owner, _) | IdentityName::Role(owner, _) if owner == account),
         );

@@ -12,12 +12,12 @@ impl State {
         let (mut before, mut after) = (Feature::Authorization.level(), 0);
         for event in events {
             let update = match event {
-                Event::IdentityPut { record } => IdentityUpdate::of(record),
+                Event::IdentityPut { row } => IdentityUpdate::of(row),
                 Event::IdentityDeleted { name, revision } => IdentityUpdate::deletion(name.clone(), *revision),
                 _ => continue,
             };
             let previous = self.identity(&update.name);
-            before = before.max(previous.map_or(0, |record| record.identity.level()));
+            before = before.max(previous.map_or(0, |row| row.identity.level()));
             after = after.max(Message::Identity(Arc::new(update)).level());
         }
         (after > before).then_some(after)

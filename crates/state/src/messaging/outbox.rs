@@ -32,9 +32,9 @@ pub(crate) fn send(state: &mut State, to: &Region, message: &Message) {
             return;
         }
 
-        // A `FirstRecord` tells a Region to create a replica, and is the only message with the creation date. The
+        // A `FirstDefinition` tells a Region to create a replica, and is the only message with the creation date. The
         // receiver may not have applied it yet, so the replacement must carry that date too.
-        if let Some(&Message::FirstRecord { created, .. }) = queued {
+        if let Some(&Message::FirstDefinition { created, .. }) = queued {
             message = message.with_creation_date(created);
         }
         CodeProbe::QueuedMessageReplaced.hit();

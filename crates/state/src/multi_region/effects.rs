@@ -63,8 +63,8 @@ fn put_family(state: &mut State, key: KeyRef, family: &Family) {
     state.put(Row::Family { key, family: family.clone().into() });
 }
 
-/// Removes the family of a deleted key, and its queued records, which carry the deleted material. Leaves a permanent
-/// tombstone, so that a late message cannot recreate the member.
+/// Removes the family of a deleted key, and its queued definitions, which carry the deleted material. Leaves a
+/// permanent tombstone, so that a late message cannot recreate the member.
 pub(crate) fn remove_member(state: &mut State, key: KeyRef) {
     let Some(family) = state.family(key).cloned() else {
         return;
@@ -80,7 +80,7 @@ pub(crate) fn remove_member(state: &mut State, key: KeyRef) {
     let queued: Vec<(Region, u64)> = state
         .peer_regions()
         .filter_map(|to| {
-            let number = state.queued_number(to, Subject::Record(key))?;
+            let number = state.queued_number(to, Subject::Definition(key))?;
             Some((to.clone(), number))
         })
         .collect();

@@ -5,11 +5,11 @@
 //!
 //! A version that was imported into the primary for the next rotation is *awaited*: every member knows its ID, and
 //! lacks its bytes until they are imported there. A replica sends the primary an `ImportReport` when it gains or loses
-//! those bytes. It also sends one when a record is wrong about them, so that a new primary learns of reports that
+//! those bytes. It also sends one when a definition is wrong about them, so that a new primary learns of reports that
 //! reached the previous primary too late.
 //!
 //! RotateKeyOnDemand is accepted once every member in the roster has reported the bytes. The usual two phases of a
-//! multi-Region rotation follow. The record that starts the rotation makes the version a permanent part of every
+//! multi-Region rotation follow. The definition that starts the rotation makes the version a permanent part of every
 //! member, even one that has lost the bytes in the meantime. The last confirmation then makes the version current.
 
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ pub(crate) fn next_imported_material(state: &State, key: KeyRef) -> Result<Mater
 }
 
 /// Appends the messages for the other members to the events of an import or a deletion of material. A primary sends its
-/// updated record, and a replica reports whether it has the awaited version.
+/// updated definition, and a replica reports whether it has the awaited version.
 pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event>) -> Vec<Event> {
     let Some(family) = state.family(key) else {
         return events;
@@ -62,7 +62,7 @@ pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event
         return events;
     }
 
-    // The primary sends a new record only if the shared import details have changed.
+    // The primary sends a new definition only if the shared import details have changed.
     let Some((primary_key, mut family)) = primary_with_family(&next_state, key) else {
         return events;
     };
@@ -91,7 +91,7 @@ pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event
     }
 
     events.push(Event::ImportsShared { key, imports, awaited: updated.awaited });
-    let sent = family.record_messages(&primary_key, &rotation_of(&next_state, key), own_region);
+    let sent = family.definition_messages(&primary_key, &rotation_of(&next_state, key), own_region);
     let change = FamilyChange::ImportsChanged;
     events.push(family_changed(key, change, family, primary_key.state, sent));
     events
@@ -131,7 +131,7 @@ fn import_report(key: KeyRef, family: &Family, imports: &Imports, awaited: &Awai
     (family.primary.clone(), report)
 }
 
-/// Returns an `ImportReport` if the primary's record is wrong about whether this member has the awaited version.
+/// Returns an `ImportReport` if the primary's definition is wrong about whether this member has the awaited version.
 pub(super) fn correcting_report(
     key: KeyRef,
     own_region: &Region,
@@ -145,8 +145,8 @@ pub(super) fn correcting_report(
 }
 
 /// Handles an `ImportReport` in the primary's Region. `since` is the stamp at which the reported version was announced.
-/// The replicas get a new record only if the report changes whether all members have the version. Returns `None` for a
-/// stale or duplicate report.
+/// The replicas get a new definition only if the report changes whether all members have the version. Returns `None`
+/// for a stale or duplicate report.
 pub(super) fn receive_report(
     state: &State,
     key: &Key,
@@ -171,7 +171,7 @@ pub(super) fn receive_report(
     let mut sent = Vec::new();
     if awaited.is_everywhere(&family) != was_everywhere {
         family.stamp = family.stamp.next();
-        sent = family.record_messages(key, &rotation_of(state, key_ref), state.region());
+        sent = family.definition_messages(key, &rotation_of(state, key_ref), state.region());
     }
 
     let change = FamilyChange::ImportReported { region: from.clone() };
@@ -185,26 +185,26 @@ pub(super) fn receive_report(
     ])
 }
 
-/// Returns a member's import details and awaited version after it applies a record. The versions and their descriptions
-/// come from the record, but the member keeps its own bytes and expiry dates.
-pub(super) fn imports_after_record(
+/// Returns a member's import details and awaited version after it applies a definition. The versions and their
+/// descriptions come from the definition, but the member keeps its own bytes and expiry dates.
+pub(super) fn imports_after_definition(
     state: &State,
-    record: &FamilyDefinition,
+    definition: &FamilyDefinition,
     shared: &SharedImports,
 ) -> (Imports, Option<AwaitedImport>) {
-    let current = imports_of(state, record.key);
-    if record.origin != Origin::External {
+    let current = imports_of(state, definition.key);
+    if definition.origin != Origin::External {
         return (Imports::clone(current), None);
     }
 
     // The pending version is the target of a rotation in progress, or else the awaited version.
-    let rotating_to = record.rotation.pending.map(|(id, ..)| id);
+    let rotating_to = definition.rotation.pending.map(|(id, ..)| id);
     let awaited = shared.awaited.as_ref();
     let pending_id = rotating_to.or(awaited.map(|awaited| awaited.material));
     let announced_at = |awaited: Option<&AwaitedImport>| awaited.map(|awaited| awaited.since);
     // A version that was deleted and reimported on the primary must be imported here again too.
     let is_same_import =
-        rotating_to.is_some() || announced_at(state.awaited_import(record.key).as_ref()) == announced_at(awaited);
+        rotating_to.is_some() || announced_at(state.awaited_import(definition.key).as_ref()) == announced_at(awaited);
     let pending = pending_id.map(|id| {
         current
             .pending
@@ -215,8 +215,8 @@ pub(super) fn imports_after_record(
 
     // A pending version whose bytes this member lacks has no expiry date.
     let id_without_bytes = pending.as_ref().filter(|pending| !pending.has_bytes()).map(|pending| pending.id);
-    // A version gets an entry if it already has one here, or if the record has a description for it.
-    let versions = record.materials.iter().copied().chain(pending_id);
+    // A version gets an entry if it already has one here, or if the definition has a description for it.
+    let versions = definition.materials.iter().copied().chain(pending_id);
     let details = versions.filter_map(|id| {
         let current_details = current.details.get(&id);
         let description = shared.descriptions.get(&id).cloned();

@@ -8,7 +8,7 @@
 //! - A stamp's epoch includes a *family ID*, which distinguishes unrelated families that have the same key ID.
 //! - A *move* is a change of primary Region: the old primary *steps down*, and then the new one *steps up*.
 //! - A family is *recovering* while an operator repairs it after a Region has lost part of its log. It then has no
-//!   primary, and its records have version 0.
+//!   primary, and its definitions have version 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,18 +48,18 @@ pub(crate) fn receive_message(state: &State, from: &Region, message: &Message, a
 /// Returns the direct effects of a message, without the rotation that it may complete.
 fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMillis) -> Vec<Event> {
     match message {
-        Message::Record { record, materials } => {
+        Message::Definition { definition, materials } => {
             let no_imports = SharedImports::default();
-            receive_record(state, record, materials, &no_imports, at, at)
+            receive_definition(state, definition, materials, &no_imports, at, at)
         }
-        Message::FirstRecord { record, materials, imports, created } => {
-            receive_record(state, record, materials, imports, *created, at)
+        Message::FirstDefinition { definition, materials, imports, created } => {
+            receive_definition(state, definition, materials, imports, *created, at)
         }
-        // The record of a key with imported material. If `request` has a caller, this is also a `MoveRequest`.
-        Message::ImportedRecord { record, imports, request } => {
-            let events = receive_record(state, record, &[], imports, at, at);
+        // The definition of a key with imported material. If `request` has a caller, this is also a `MoveRequest`.
+        Message::ImportedDefinition { definition, imports, request } => {
+            let events = receive_definition(state, definition, &[], imports, at, at);
             match request {
-                Some(caller) => with_move_decision(state, events, from, record, caller, at),
+                Some(caller) => with_move_decision(state, events, from, definition, caller, at),
                 None => events,
             }
         }
@@ -81,10 +81,10 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
             let wait_start = if planted::is(Bug::WaitFromDeletion) { *deleted_at } else { at.max(*deleted_at) };
             receive_deletion(state, from, *key, *incarnation, wait_start)
         }
-        Message::MoveRequest { record, materials, caller } => {
+        Message::MoveRequest { definition, materials, caller } => {
             let no_imports = SharedImports::default();
-            let events = receive_record(state, record, materials, &no_imports, at, at);
-            with_move_decision(state, events, from, record, caller, at)
+            let events = receive_definition(state, definition, materials, &no_imports, at, at);
+            with_move_decision(state, events, from, definition, caller, at)
         }
         // In this message and in the transition, `at` is not a time but the stamp that identifies the move. A response
         // to any other move than the one in progress is ignored.
@@ -102,23 +102,25 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
             .into_iter()
             .collect(),
         Message::Identity(update) => identity::receive_update(state, from, update),
-        // A member of a recovering family sends its record and material to the future primary.
-        Message::Contribution { record, materials } => reconcile::receive_contribution(state, record, materials, at),
+        // A member of a recovering family sends its definition and material to the future primary.
+        Message::Contribution { definition, materials } => {
+            reconcile::receive_contribution(state, definition, materials, at)
+        }
     }
 }
 
-/// Appends the decision on a move request to `events`, which are the effects of the request's record.
+/// Appends the decision on a move request to `events`, which are the effects of the request's definition.
 fn with_move_decision(
     state: &State,
     mut events: Vec<Event>,
     from: &Region,
-    record: &FamilyDefinition,
+    definition: &FamilyDefinition,
     caller: &Caller,
     at: UnixMillis,
 ) -> Vec<Event> {
     let requester = caller.to_local_form(state, at);
     let next_state = state_after(state, &events);
-    events.push(decide_move_request(&next_state, from, record, &requester));
+    events.push(decide_move_request(&next_state, from, definition, &requester));
     events
 }
 
@@ -146,11 +148,11 @@ fn receive_confirmation(
     entry.initial_settings = None;
 
     let mut sent = Vec::new();
-    // A replica leaves the Creating state only when a record shows its first confirmation, so send one.
+    // A replica leaves the Creating state only when a definition shows its first confirmation, so send one.
     if was_creating {
         family.stamp = family.stamp.next();
         let rotation = rotation_of(state, key.reference());
-        sent = family.record_messages(key, &rotation, state.region());
+        sent = family.definition_messages(key, &rotation, state.region());
     }
 
     let change = FamilyChange::Confirmed { region: from.clone() };
@@ -178,7 +180,7 @@ fn remove_replica(state: &State, key: &Key, mut family: Family, region: &Region,
     let is_only_member = family.roster.len() == 1;
     let wait = family.wait_days.take_if(|_| is_only_member);
     let rotation = rotation_of(state, key.reference());
-    let sent = family.record_messages(key, &rotation, state.region());
+    let sent = family.definition_messages(key, &rotation, state.region());
     let change = FamilyChange::ReplicaDeleted { region: region.clone() };
     let key_ref = key.reference();
     let mut events = vec![family_changed(key_ref, change, family, key.state, sent)];
@@ -211,18 +213,18 @@ impl State {
 }
 
 /// Decides whether this replica accepts a `MoveRequest`, and returns the event that sends the response. `state` must
-/// already include the request's record.
-fn decide_move_request(state: &State, from: &Region, record: &FamilyDefinition, caller: &Caller) -> Event {
-    let key_ref = record.key;
+/// already include the request's definition.
+fn decide_move_request(state: &State, from: &Region, definition: &FamilyDefinition, caller: &Caller) -> Event {
+    let key_ref = definition.key;
     let response = |refusal| {
-        let message = Message::MoveResponse { key: key_ref, at: record.stamp, refusal };
+        let message = Message::MoveResponse { key: key_ref, at: definition.stamp, refusal };
         vec![(from.clone(), message)]
     };
 
     let allowed = check_new_primary(state, caller, key_ref).and_then(|()| {
         let family = state.family(key_ref).filter(|family| {
             // Rejects an outdated request, such as one from a previous primary.
-            family.primary == *from && family.stamp == record.stamp
+            family.primary == *from && family.stamp == definition.stamp
         });
         match family {
             Some(family) => Ok(Family::clone(family)),
@@ -266,108 +268,110 @@ fn receive_move_response(state: &State, key: &Key, mut family: Family, to: &Regi
     family.transition = Transition::SteppedDown;
     family.stamp = family.stamp.next_epoch();
     family.primary = to.clone();
-    // This is the last record that this Region writes, and it goes only to the new primary.
+    // This is the last definition that this Region writes, and it goes only to the new primary.
     let rotation = rotation_of(state, key_ref);
     confirm_own_material(&mut family, state.region(), key, &rotation);
-    let sent = vec![(to.clone(), family.record_message(key, &rotation, to))];
+    let sent = vec![(to.clone(), family.definition_message(key, &rotation, to))];
     let change = FamilyChange::SteppedDown { to: to.clone() };
     family_changed(key_ref, change, family, KeyState::Updating, sent)
 }
 
-/// Returns the events that a family record causes. If the record creates the replica, `created` is its creation date.
-fn receive_record(
+/// Returns the events that a family definition causes. If the definition creates the replica, `created` is its creation
+/// date.
+fn receive_definition(
     state: &State,
-    record: &FamilyDefinition,
+    definition: &FamilyDefinition,
     new_materials: &[MaterialVersion],
     shared_imports: &SharedImports,
     created: UnixMillis,
     at: UnixMillis,
 ) -> Vec<Event> {
-    let Some(entry) = record.roster.get(state.region()) else {
+    let Some(entry) = definition.roster.get(state.region()) else {
         return Vec::new();
     };
 
     let incarnation = entry.incarnation;
-    let newest_tombstone = state.member_tombstone(record.key, incarnation.family_id());
+    let newest_tombstone = state.member_tombstone(definition.key, incarnation.family_id());
     let tombstone = newest_tombstone.filter(|tombstone| tombstone.incarnation >= incarnation);
-    let own_family = local_family(state, record);
-    if tombstone.is_some() || has_unrelated_key(state, record, entry, own_family.as_ref()) {
-        // The member is deleted or cannot be created, but the record still lists it. Report that to the primary.
-        if record.primary == *state.region() {
+    let own_family = local_family(state, definition);
+    if tombstone.is_some() || has_unrelated_key(state, definition, entry, own_family.as_ref()) {
+        // The member is deleted or cannot be created, but the definition still lists it. Report that to the primary.
+        if definition.primary == *state.region() {
             return Vec::new();
         }
-        CodeProbe::RecordForDeletedReplica.hit();
+        CodeProbe::DefinitionForDeletedReplica.hit();
         // This report replaces a queued one, and may be the only one that a new primary gets.
         let deleted_at = tombstone.and_then(|tombstone| tombstone.deleted_at).unwrap_or(at);
-        let deletion_report = Message::replica_deleted(state, record.key, incarnation, deleted_at);
-        return vec![Event::MessagesSent { sent: vec![(record.primary.clone(), deletion_report)] }];
+        let deletion_report = Message::replica_deleted(state, definition.key, incarnation, deleted_at);
+        return vec![Event::MessagesSent { sent: vec![(definition.primary.clone(), deletion_report)] }];
     }
 
-    match state.key(record.key).zip(own_family.as_ref()) {
+    match state.key(definition.key).zip(own_family.as_ref()) {
         None => {
-            let creation = create_member(state, record, entry, new_materials, created);
-            let (imports, awaited) = imports::imports_after_record(state, record, shared_imports);
-            let imports_event = imports::event_if_changed(state, record.key, imports, awaited);
+            let creation = create_member(state, definition, entry, new_materials, created);
+            let (imports, awaited) = imports::imports_after_definition(state, definition, shared_imports);
+            let imports_event = imports::event_if_changed(state, definition.key, imports, awaited);
             std::iter::once(creation).chain(imports_event).collect()
         }
-        Some((_, family)) if !is_newer(state, record, family) => {
-            CodeProbe::OutdatedFamilyRecord.hit_if(|| record.stamp < family.stamp);
+        Some((_, family)) if !is_newer(state, definition, family) => {
+            CodeProbe::OutdatedFamilyDefinition.hit_if(|| definition.stamp < family.stamp);
             Vec::new()
         }
-        Some((key, family)) => apply_record(state, key, family, record, entry, new_materials, shared_imports),
+        Some((key, family)) => apply_definition(state, key, family, definition, entry, new_materials, shared_imports),
     }
 }
 
-/// Returns whether a record is newer than this Region's copy of the family.
-fn is_newer(state: &State, record: &FamilyDefinition, family: &Family) -> bool {
-    record.stamp > family.stamp || record.stamp.epoch != family.stamp.epoch && state.switches.skips(Mechanism::Epochs)
+/// Returns whether a definition is newer than this Region's copy of the family.
+fn is_newer(state: &State, definition: &FamilyDefinition, family: &Family) -> bool {
+    definition.stamp > family.stamp
+        || definition.stamp.epoch != family.stamp.epoch && state.switches.skips(Mechanism::Epochs)
 }
 
 /// Returns whether an unrelated key in this Region has the family's key ID, which can happen when callers choose IDs.
 /// The replica is then reported as deleted, so that the primary removes it from the roster.
 fn has_unrelated_key(
     state: &State,
-    record: &FamilyDefinition,
+    definition: &FamilyDefinition,
     entry: &RosterEntry,
     own_family: Option<&Arc<Family>>,
 ) -> bool {
     let related = |family: &Arc<Family>| family.incarnation == entry.incarnation;
-    state.key(record.key).is_some() && !own_family.is_some_and(related)
+    state.key(definition.key).is_some() && !own_family.is_some_and(related)
 }
 
-/// Returns this Region's copy of the family of a record's key.
+/// Returns this Region's copy of the family of a definition's key.
 ///
 /// After a log loss, a primary may have no family row although it has replicas, one of which may even have become the
 /// primary. In that case, this returns a new family for the key.
-fn local_family(state: &State, record: &FamilyDefinition) -> Option<Arc<Family>> {
-    if let Some(family) = state.family(record.key) {
+fn local_family(state: &State, definition: &FamilyDefinition) -> Option<Arc<Family>> {
+    if let Some(family) = state.family(definition.key) {
         return Some(Arc::clone(family));
     }
-    // With a family ID, the caller can verify that the key belongs to the record's family. Without one, assume so only
-    // if the record names this Region as the primary Region. Each rule applies from its own feature level.
-    let has_family_id = state.has(Feature::MaterialMerge) && record.stamp.family_id() != 0;
-    let may_be_lost = has_family_id || state.has(Feature::PrimaryRecreation) && record.primary == *state.region();
-    let key = state.key(record.key).filter(|_| may_be_lost)?;
+    // With a family ID, the caller can verify that the key belongs to the definition's family. Without one, assume so
+    // only if the definition names this Region as the primary Region. Each rule applies from its own feature level.
+    let has_family_id = state.has(Feature::MaterialMerge) && definition.stamp.family_id() != 0;
+    let may_be_lost = has_family_id || state.has(Feature::PrimaryRecreation) && definition.primary == *state.region();
+    let key = state.key(definition.key).filter(|_| may_be_lost)?;
     let is_primary = key.multi_region == Some(MultiRegionRole::Primary);
     is_primary.then(|| Arc::new(Family::without_replicas(state, key)))
 }
 
-/// Returns the event that creates this Region's member from a record. That is normally a replica in the Creating state,
-/// but a primary that this Region lost is recreated as the primary.
+/// Returns the event that creates this Region's member from a definition. That is normally a replica in the Creating
+/// state, but a primary that this Region lost is recreated as the primary.
 pub(super) fn create_member(
     state: &State,
-    record: &FamilyDefinition,
+    definition: &FamilyDefinition,
     entry: &RosterEntry,
     new_materials: &[MaterialVersion],
     created: UnixMillis,
 ) -> Event {
     let initial = entry.initial_settings.as_deref().cloned().unwrap_or_default();
     let key = Key {
-        account: record.key.account,
-        id: record.key.id,
-        spec: record.spec,
-        usage: record.usage,
-        origin: record.origin,
+        account: definition.key.account,
+        id: definition.key.id,
+        spec: definition.spec,
+        usage: definition.usage,
+        origin: definition.origin,
         state: KeyState::Creating,
         multi_region: Some(MultiRegionRole::Replica),
         created,
@@ -375,23 +379,23 @@ pub(super) fn create_member(
         description: initial.description.into(),
         policy: initial.policy.as_deref().map(StoredPolicy::from),
         tags: initial.tags,
-        materials: materials_in_record_order(record, new_materials.iter()),
+        materials: materials_in_definition_order(definition, new_materials.iter()),
     };
 
     let family = Family {
-        stamp: record.stamp,
-        primary: record.primary.clone(),
-        roster: record.roster.clone(),
+        stamp: definition.stamp,
+        primary: definition.primary.clone(),
+        roster: definition.roster.clone(),
         incarnation: entry.incarnation,
-        // Only the records of a recovering family have version 0.
-        transition: match record.stamp.version {
+        // Only the definitions of a recovering family have version 0.
+        transition: match definition.stamp.version {
             0 => Transition::Recovering { since: Stamp::default() },
             _ => Transition::Settled,
         },
         rejected_move: None,
         wait_days: None,
     };
-    let rotation = rotation_from_record(record, new_materials);
+    let rotation = rotation_from_definition(definition, new_materials);
 
     if family.is_primary_in(state.region()) && state.has(Feature::PrimaryRecreation) {
         return resend::recreate_primary(state.region(), key, family, rotation);
@@ -400,31 +404,31 @@ pub(super) fn create_member(
     Event::KeyReplicated { key, family, rotation, sent: sent.into_iter().collect() }
 }
 
-/// Returns the rotation that a record describes, with the pending version taken from `held`. For imported material, the
-/// pending version has no bytes.
-fn rotation_from_record(record: &FamilyDefinition, held: &[MaterialVersion]) -> Rotation {
-    match (record.origin, record.rotation.pending) {
+/// Returns the rotation that a definition describes, with the pending version taken from `held`. For imported material,
+/// the pending version has no bytes.
+fn rotation_from_definition(definition: &FamilyDefinition, held: &[MaterialVersion]) -> Rotation {
+    match (definition.origin, definition.rotation.pending) {
         (Origin::External, Some((id, ..))) => {
             let id_only = MaterialVersion::without_bytes(id);
-            record.rotation.with_material(std::iter::once(&id_only))
+            definition.rotation.with_material(std::iter::once(&id_only))
         }
-        _ => record.rotation.with_material(held.iter()),
+        _ => definition.rotation.with_material(held.iter()),
     }
 }
 
-/// Returns the versions in `held` that the record lists, in the record's order. A version of imported material that is
-/// not in `held` is included without its bytes.
-fn materials_in_record_order<'m>(
-    record: &FamilyDefinition,
+/// Returns the versions in `held` that the definition lists, in the definition's order. A version of imported material
+/// that is not in `held` is included without its bytes.
+fn materials_in_definition_order<'m>(
+    definition: &FamilyDefinition,
     held: impl Iterator<Item = &'m MaterialVersion>,
 ) -> Vec<MaterialVersion> {
     let by_id: BTreeMap<_, _> = held.map(|material| (material.id, material)).collect();
-    let version = |id: &MaterialId| match (by_id.get(id), record.origin) {
+    let version = |id: &MaterialId| match (by_id.get(id), definition.origin) {
         (Some(version), _) => Some((*version).clone()),
         (None, Origin::External) => Some(MaterialVersion::without_bytes(*id)),
         (None, Origin::AwsKms | Origin::AwsCloudhsm | Origin::ExternalKeyStore) => None,
     };
-    record.materials.iter().filter_map(version).collect()
+    definition.materials.iter().filter_map(version).collect()
 }
 
 /// Returns a `Confirmation` for the primary, if the roster does not list all of this replica's material as confirmed.
@@ -438,33 +442,33 @@ fn missing_confirmation(state: &State, key: &Key, rotation: &Rotation, family: &
     Some((family.primary.clone(), confirmation))
 }
 
-/// Returns the events that update this Region's member to a newer record. If the record names this Region as the
-/// primary Region, the member steps up.
-pub(super) fn apply_record(
+/// Returns the events that update this Region's member to a newer definition. If the definition names this Region as
+/// the primary Region, the member steps up.
+pub(super) fn apply_definition(
     state: &State,
     key: &Key,
     family: &Family,
-    record: &FamilyDefinition,
+    definition: &FamilyDefinition,
     entry: &RosterEntry,
     new_materials: &[MaterialVersion],
     shared_imports: &SharedImports,
 ) -> Vec<Event> {
     let own_region = state.region();
     let mut key = key.clone();
-    let current_rotation = rotation_of(state, record.key);
+    let current_rotation = rotation_of(state, definition.key);
 
     let can_recover = repairs_log_loss(state);
-    // A record can lack a version that this member has only if the primary lost part of its log.
-    let merged = can_recover.then(|| record.merged_with(&family.record(&key, &current_rotation))).flatten();
-    let record = merged.as_ref().unwrap_or(record);
+    // A definition can lack a version that this member has only if the primary lost part of its log.
+    let merged = can_recover.then(|| definition.merged_with(&family.definition(&key, &current_rotation))).flatten();
+    let definition = merged.as_ref().unwrap_or(definition);
     let known_ids: Vec<_> = key.materials.iter().map(|material| material.id).collect();
     let was_recovering = family.is_recovering();
 
-    let rotation = rebuild_materials(state, &mut key, &current_rotation, record, new_materials);
-    let (imports, mut awaited) = imports::imports_after_record(state, record, shared_imports);
-    let mut family = family_after_record(family, record, can_recover);
+    let rotation = rebuild_materials(state, &mut key, &current_rotation, definition, new_materials);
+    let (imports, mut awaited) = imports::imports_after_definition(state, definition, shared_imports);
+    let mut family = family_after_definition(family, definition, can_recover);
 
-    // Step up if the record names this Region as the primary Region, and otherwise stay a replica.
+    // Step up if the definition names this Region as the primary Region, and otherwise stay a replica.
     let change = if family.is_primary_in(own_region) {
         // The old primary has stepped down in favor of this Region, which steps up in the same log entry.
         family.transition = Transition::Settled;
@@ -476,19 +480,19 @@ pub(super) fn apply_record(
         if family.transition == Transition::SteppedDown {
             family.transition = Transition::Settled;
         }
-        FamilyChange::RecordApplied
+        FamilyChange::DefinitionApplied
     };
 
     let rotating_to = rotation.pending.as_ref().map(|pending| pending.material.id);
     let has_all_bytes = key_state::has_all_versions_with(&key, rotating_to, Some(&imports));
-    update_key_state(state, &mut key, &mut family, record, entry, has_all_bytes);
+    update_key_state(state, &mut key, &mut family, definition, entry, has_all_bytes);
 
-    // A new primary sends its first record. A replica sends whatever the primary does not know about its material.
+    // A new primary sends its first definition. A replica sends whatever the primary does not know about its material.
     let sent = if family.is_primary_in(own_region) {
-        family.record_messages(&key, &rotation, own_region)
+        family.definition_messages(&key, &rotation, own_region)
     } else {
         let confirmation_message = missing_confirmation(state, &key, &rotation, &family);
-        let report = imports::correcting_report(record.key, own_region, &family, &imports, awaited.as_ref());
+        let report = imports::correcting_report(definition.key, own_region, &family, &imports, awaited.as_ref());
         confirmation_message.into_iter().chain(report).collect()
     };
 
@@ -504,62 +508,64 @@ pub(super) fn apply_record(
     };
 
     // The import details come first, because the messages of `FamilyChanged` include them when they are queued.
-    let imports_event = imports::event_if_changed(state, record.key, imports, awaited);
+    let imports_event = imports::event_if_changed(state, definition.key, imports, awaited);
     imports_event.into_iter().chain(reordered).chain([changed]).collect()
 }
 
-/// Returns whether a member repairs the effects of a log loss instead of just following the record.
+/// Returns whether a member repairs the effects of a log loss instead of just following the definition.
 fn repairs_log_loss(state: &State) -> bool {
     state.has(Feature::MaterialMerge) && !planted::is(Bug::ReconcileOnlyResends)
 }
 
-/// Returns a member's family with the stamp, primary and roster of a newer record.
-fn family_after_record(family: &Family, record: &FamilyDefinition, can_recover: bool) -> Family {
-    // A record with version 0 starts or continues a recovery. Any other record ends it, and a later epoch also ends a
-    // move that this member took part in.
-    let transition = match record.stamp.version {
+/// Returns a member's family with the stamp, primary and roster of a newer definition.
+fn family_after_definition(family: &Family, definition: &FamilyDefinition, can_recover: bool) -> Family {
+    // A definition with version 0 starts or continues a recovery. Any other definition ends it, and a later epoch also
+    // ends a move that this member took part in.
+    let transition = match definition.stamp.version {
         0 => Transition::Recovering { since: family.last_written() },
-        _ if family.is_recovering() || can_recover && record.stamp.epoch > family.stamp.epoch => Transition::Settled,
+        _ if family.is_recovering() || can_recover && definition.stamp.epoch > family.stamp.epoch => {
+            Transition::Settled
+        }
         _ => family.transition.clone(),
     };
     Family {
-        stamp: record.stamp,
-        primary: record.primary.clone(),
-        roster: record.roster.clone(),
+        stamp: definition.stamp,
+        primary: definition.primary.clone(),
+        roster: definition.roster.clone(),
         transition,
         ..family.clone()
     }
 }
 
-/// Rebuilds the key's material in the record's order, from the versions that it has and those in the message. Returns
-/// the rotation that the record describes.
+/// Rebuilds the key's material in the definition's order, from the versions that it has and those in the message.
+/// Returns the rotation that the definition describes.
 fn rebuild_materials(
     state: &State,
     key: &mut Key,
     current_rotation: &Rotation,
-    record: &FamilyDefinition,
+    definition: &FamilyDefinition,
     new_materials: &[MaterialVersion],
 ) -> Rotation {
-    let imported = state.imports(record.key).and_then(|row| row.pending.as_ref());
+    let imported = state.imports(definition.key).and_then(|row| row.pending.as_ref());
     let held = held_materials(key, current_rotation).chain(new_materials).chain(imported);
     let available: Vec<MaterialVersion> = held.cloned().collect();
-    key.materials = materials_in_record_order(record, available.iter());
-    rotation_from_record(record, &available)
+    key.materials = materials_in_definition_order(definition, available.iter());
+    rotation_from_definition(definition, &available)
 }
 
-/// Sets the key state of a member whose material and family already follow `record`.
+/// Sets the key state of a member whose material and family already follow `definition`.
 fn update_key_state(
     state: &State,
     key: &mut Key,
     family: &mut Family,
-    record: &FamilyDefinition,
+    definition: &FamilyDefinition,
     entry: &RosterEntry,
     has_all_bytes: bool,
 ) {
     let can_recover = repairs_log_loss(state);
-    // After a log loss, the member can lack versions that the record lists, because the primary does not resend
+    // After a log loss, the member can lack versions that the definition lists, because the primary does not resend
     // versions that this Region once confirmed.
-    let has_listed_versions = !can_recover || key.materials.len() == record.materials.len();
+    let has_listed_versions = !can_recover || key.materials.len() == definition.materials.len();
     let creation_is_confirmed = key.state == KeyState::Creating && !entry.confirmed.is_empty() && has_listed_versions;
     let regained_lost_material =
         can_recover && has_listed_versions && key.state == KeyState::PendingImport && key.origin != Origin::External;
@@ -572,7 +578,7 @@ fn update_key_state(
     } else if creation_is_confirmed || move_is_finished || regained_lost_material {
         key.state = ready_state(has_all_bytes);
     } else if !has_all_bytes && key.origin == Origin::External {
-        // The member lacks the bytes of a version, such as one that this record's rotation has made permanent.
+        // The member lacks the bytes of a version, such as one that this definition's rotation has made permanent.
         key.state = key_state::state_after_material_loss(key.state);
     }
 }

@@ -3,17 +3,17 @@
 //!
 //! [`Family`](crate::Family) defines the terms for a multi-Region key.
 //!
-//! First, every member *yields* at a new epoch: it gives up any primary role, and sends its record and all of its
+//! First, every member *yields* at a new epoch: it gives up any primary role, and sends its definition and all of its
 //! material to the future primary as a *contribution*. That member becomes the primary (it *leads*) only once all
 //! members have yielded and it holds all of their material. There are thus never two primaries, and no material is
-//! lost. The new primary's first record carries the merged material to the other members.
+//! lost. The new primary's first definition carries the merged material to the other members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyrum_types::{KeyState, Origin, Region, UnixMillis};
 
-use super::receive::{apply_record, create_member};
+use super::receive::{apply_definition, create_member};
 use super::{Primary, family_changed, family_of, primary_with_family, state_after};
 use crate::data::family::{
     Family, FamilyDefinition, Message, RosterEntry, SharedImports, Stamp, Transition, held_material_ids, held_materials,
@@ -57,7 +57,7 @@ fn yield_to(state: &State, key: &Key, mut family: Family, to: &Region, epoch: u6
     family.primary = to.clone();
     let rotation = rotation_of(state, key.reference());
     let contribution = Message::Contribution {
-        record: family.record(key, &rotation),
+        definition: family.definition(key, &rotation),
         materials: held_materials(key, &rotation).filter(|_| key.origin != Origin::External).cloned().collect(),
     };
     let sent = (to != state.region()).then(|| (to.clone(), contribution));
@@ -87,27 +87,28 @@ pub(super) fn receive_contribution(
         return Vec::new();
     }
 
-    let own_record = FamilyDefinition {
+    let own_definition = FamilyDefinition {
         stamp: contribution.stamp,
         primary: contribution.primary.clone(),
-        ..FamilyDefinition::clone(&family.record(key, &rotation_of(state, contribution.key)))
+        ..FamilyDefinition::clone(&family.definition(key, &rotation_of(state, contribution.key)))
     };
-    let merged = own_record.merged_with(contribution).unwrap_or(own_record);
+    let merged = own_definition.merged_with(contribution).unwrap_or(own_definition);
     // The entry has no confirmations, so a replica in the Creating state stays in it until it becomes the primary.
     let entry = RosterEntry { incarnation: family.incarnation, confirmed: Default::default(), initial_settings: None };
-    apply_record(state, key, &family, &merged, &entry, materials, &shared_imports_for(state, &merged))
+    apply_definition(state, key, &family, &merged, &entry, materials, &shared_imports_for(state, &merged))
 }
 
-/// Returns the details of imported material that this member shares along with `record`. A version is *awaited* while
-/// it still has to be imported into the other members. That ends once a rotation is pending or has made it permanent.
-fn shared_imports_for(state: &State, record: &FamilyDefinition) -> SharedImports {
-    let mut imports = shared_import_details(state, record.key);
-    let is_rotating = record.rotation.pending.is_some();
-    imports.awaited.take_if(|awaited| is_rotating || record.materials.contains(&awaited.material));
+/// Returns the details of imported material that this member shares along with `definition`. A version is *awaited*
+/// while it still has to be imported into the other members. That ends once a rotation is pending or has made it
+/// permanent.
+fn shared_imports_for(state: &State, definition: &FamilyDefinition) -> SharedImports {
+    let mut imports = shared_import_details(state, definition.key);
+    let is_rotating = definition.rotation.pending.is_some();
+    imports.awaited.take_if(|awaited| is_rotating || definition.materials.contains(&awaited.material));
     imports
 }
 
-/// Makes this member the primary, and sends its first record to the members in `roster`. `automatic` becomes the
+/// Makes this member the primary, and sends its first definition to the members in `roster`. `automatic` becomes the
 /// family's setting for automatic rotation.
 fn become_primary(
     state: &State,
@@ -126,15 +127,16 @@ fn become_primary(
         initial_settings: None,
     };
 
-    let mut record = FamilyDefinition::clone(&family.record(key, &rotation));
+    let mut definition = FamilyDefinition::clone(&family.definition(key, &rotation));
     let mut roster = roster.clone();
     roster.insert(own_region.clone(), entry.clone());
-    record.stamp = family.stamp.next();
-    record.roster = Arc::new(roster);
-    record.rotation.automatic = automatic;
+    definition.stamp = family.stamp.next();
+    definition.roster = Arc::new(roster);
+    definition.rotation.automatic = automatic;
 
-    // The record names this Region as the primary Region, so applying it makes this member the primary.
-    let mut events = apply_record(state, key, family, &record, &entry, &[], &shared_imports_for(state, &record));
+    // The definition names this Region as the primary Region, so applying it makes this member the primary.
+    let mut events =
+        apply_definition(state, key, family, &definition, &entry, &[], &shared_imports_for(state, &definition));
     events.extend(adjust_deletion(&state_after(state, &events), key_ref, at));
     if let Some(primary) = Primary::load(&state_after(state, &events), key_ref) {
         events.extend(primary.complete_rotation(own_region, at));

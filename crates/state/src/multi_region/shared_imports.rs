@@ -1,9 +1,9 @@
-//! Attaches the details of imported material to the family records that are sent to other Regions.
+//! Attaches the details of imported material to the family definitions that are sent to other Regions.
 //! [`Family`](crate::Family) defines the terms for a multi-Region key.
 //!
 //! The details are the material descriptions and the *awaited* version, which every Region must import before the next
 //! rotation. They are attached when a message is queued, using a separate message variant. They are not part of the
-//! event that sends the record, so the event history shows the record without them.
+//! event that sends the definition, so the event history shows the definition without them.
 
 use std::sync::{Arc, LazyLock};
 
@@ -31,36 +31,36 @@ pub(crate) fn shared_import_details(state: &State, key: KeyRef) -> SharedImports
     SharedImports { awaited: state.awaited_import(key), descriptions: details.iter().filter_map(described).collect() }
 }
 
-/// Returns a record or a `MoveRequest` with the shared import details attached. Returns `None` for other messages, and
-/// if the key has no such details.
+/// Returns a definition or a `MoveRequest` with the shared import details attached. Returns `None` for other messages,
+/// and if the key has no such details.
 pub(crate) fn attach_imports(state: &State, message: &Message) -> Option<Message> {
-    // A `FirstRecord` is a record with a new replica's creation date. Attach the details to the plain record, and then
-    // restore the date.
-    if let Message::FirstRecord { record, materials, created, .. } = message {
-        let record = Message::Record { record: Arc::clone(record), materials: materials.clone() };
-        return attach_imports(state, &record).map(|record| record.with_creation_date(*created));
+    // A `FirstDefinition` is a definition with a new replica's creation date. Attach the details to the plain
+    // definition, and then restore the date.
+    if let Message::FirstDefinition { definition, materials, created, .. } = message {
+        let plain = Message::Definition { definition: Arc::clone(definition), materials: materials.clone() };
+        return attach_imports(state, &plain).map(|message| message.with_creation_date(*created));
     }
 
-    let (record, request) = match message {
-        Message::Record { record, .. } => (record, None),
-        Message::MoveRequest { record, caller, .. } => (record, Some(caller.clone())),
+    let (definition, request) = match message {
+        Message::Definition { definition, .. } => (definition, None),
+        Message::MoveRequest { definition, caller, .. } => (definition, Some(caller.clone())),
         Message::Confirmation { .. }
         | Message::Tombstone { .. }
         | Message::Ended { .. }
         | Message::MoveResponse { .. }
-        | Message::ImportedRecord { .. }
+        | Message::ImportedDefinition { .. }
         | Message::ImportReport { .. }
-        | Message::FirstRecord { .. }
+        | Message::FirstDefinition { .. }
         | Message::Contribution { .. }
         | Message::Identity(_) => return None,
     };
-    if record.origin != Origin::External {
+    if definition.origin != Origin::External {
         return None;
     }
 
-    let imports = shared_import_details(state, record.key);
-    (imports != SharedImports::default()).then(|| Message::ImportedRecord {
-        record: Arc::clone(record),
+    let imports = shared_import_details(state, definition.key);
+    (imports != SharedImports::default()).then(|| Message::ImportedDefinition {
+        definition: Arc::clone(definition),
         imports: Arc::new(imports),
         request,
     })

@@ -7,10 +7,10 @@
 //! the key does not need its bytes.
 //!
 //! Each member of a [`Family`](crate::Family) has its own bytes and expiry dates, and therefore its own key state. The
-//! IDs and descriptions of the versions come from the records that the primary sends. A version that is pending on the
-//! primary is pending on every member, with or without bytes, until the primary deletes it; see
-//! `multi_region::imports`. The record that starts a rotation makes the version permanent on every member, so that no
-//! member uses material that another lacks.
+//! IDs and descriptions of the versions come from the definitions that the primary sends. A version that is pending on
+//! the primary is pending on every member, with or without bytes, until the primary deletes it; see
+//! `multi_region::imports`. The definition that starts a rotation makes the version permanent on every member, so that
+//! no member uses material that another lacks.
 //!
 //! Deviation: once a pending rotation has started, deleting the new material on the key or its primary does not
 //! cancel it. The rotation completes, and the key waits for the bytes. In AWS KMS, the rotation lapses unless the

@@ -22,7 +22,7 @@ pub(crate) fn require_enabled(key: &Key) -> Result<(), Refusal> {
     }
 }
 
-/// Decides ReplicateKey: adds the replica to the roster, and sends the new record to all replicas.
+/// Decides ReplicateKey: adds the replica to the roster, and sends the new definition to all replicas.
 pub(crate) fn replicate(call: &Call<'_>, replica: &ReplicateKey) -> Outcome {
     let (key, region) = (replica.key, &replica.region);
     let target = call.permit_key(key)?;
@@ -70,15 +70,15 @@ pub(crate) fn replicate(call: &Call<'_>, replica: &ReplicateKey) -> Outcome {
     };
     Arc::make_mut(&mut family.roster).insert(region.clone(), entry);
     let change = FamilyChange::ReplicaAdded { region: region.clone() };
-    let records = family.record_messages(primary_key, &rotation_of(call.state, key), own_region);
-    let messages = records.into_iter().map(|(to, record)| {
-        // The new replica's Region gets the record together with the creation date that ReplicateKey returns.
-        let record = if call.state.has(Feature::ReplicaCreationDate) && to == *region {
-            record.with_creation_date(call.at)
+    let messages = family.definition_messages(primary_key, &rotation_of(call.state, key), own_region);
+    let messages = messages.into_iter().map(|(to, message)| {
+        // The new replica's Region gets the definition together with the creation date that ReplicateKey returns.
+        let message = if call.state.has(Feature::ReplicaCreationDate) && to == *region {
+            message.with_creation_date(call.at)
         } else {
-            record
+            message
         };
-        (to, record)
+        (to, message)
     });
     let sent = messages.collect();
     Ok(vec![family_changed(key, change, family, primary_key.state, sent)])
@@ -152,8 +152,8 @@ pub(crate) fn request_move(call: &Call<'_>, key: KeyRef, to: &Region) -> Outcome
     family.rejected_move = None;
 
     let rotation = rotation_of(call.state, key);
-    let (record, materials) = family.record_for(primary_key, &rotation, to);
-    let request = Message::MoveRequest { record, materials, caller: call.caller.to_message_form(call.state) };
+    let (definition, materials) = family.definition_for(primary_key, &rotation, to);
+    let request = Message::MoveRequest { definition, materials, caller: call.caller.to_message_form(call.state) };
     let change = FamilyChange::MoveRequested { to: to.clone() };
     let sent = vec![(to.clone(), request)];
     Ok(vec![family_changed(key, change, family, KeyState::Updating, sent)])

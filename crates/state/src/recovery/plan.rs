@@ -4,7 +4,7 @@
 //!
 //! The repair, called a *reconciliation*, has two phases. First every member *yields* at a new epoch: it gives up its
 //! role, and sends its material to the future primary. Once that member has all material, it *leads*: it becomes the
-//! primary, and sends the merged record to the others.
+//! primary, and sends the merged definition to the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -52,7 +52,7 @@ pub enum FamilyProblem {
     Primaries,
     /// The members have different material.
     Material,
-    /// The members have different records, or a member is missing.
+    /// The members have different definitions, or a member is missing.
     Members,
     /// A member waits for a message that no Region will send.
     Stuck,
@@ -151,7 +151,7 @@ impl<'s> Members<'s> {
         let (newest, planner) = (self.newest, self.planner);
         let any_member = |test: &dyn Fn(&MemberView) -> bool| self.by_region.values().any(|member| test(member));
         let rotation_period = |member: &MemberView| member.automatic.map(|automatic| automatic.period);
-        let has_other_record = |member: &MemberView| {
+        let has_other_definition = |member: &MemberView| {
             member.family.stamp != newest.family.stamp
                 || !member.incarnations().eq(newest.incarnations())
                 || rotation_period(member) != rotation_period(newest)
@@ -172,7 +172,7 @@ impl<'s> Members<'s> {
             Some(FamilyProblem::Primaries)
         } else if any_member(&has_other_material) {
             Some(FamilyProblem::Material)
-        } else if any_member(&has_other_record) || !listed_members.eq(actual_members) {
+        } else if any_member(&has_other_definition) || !listed_members.eq(actual_members) {
             Some(FamilyProblem::Members)
         } else if planner.is_reachable(&newest.family.primary) && any_member(&|member| self.is_waiting(member)) {
             Some(FamilyProblem::Stuck)

@@ -125,7 +125,7 @@ impl State {
         let identities = self.identity_replication().map(|replication| IdentitiesView {
             home: replication.home.clone(),
             revision: replication.revision,
-            names: self.identities().map(|record| record.identity.name().lowercased()).collect(),
+            names: self.identities().map(|row| row.identity.name().lowercased()).collect(),
             is_sending: self.all_queued_messages().any(|(_, _, message)| matches!(**message, Message::Identity(_))),
         });
         // Sequence numbers are skipped when two Regions resume after a log loss, so the stored `delivered` counter can

@@ -78,17 +78,17 @@ impl Identities {
     }
 
     /// Inserts an identity, and returns the previous one with the same name, if any.
-    pub(crate) fn put(&mut self, record: &SharedIdentity) -> Option<SharedIdentity> {
-        let name = record.identity.name().lowercased();
+    pub(crate) fn put(&mut self, row: &SharedIdentity) -> Option<SharedIdentity> {
+        let name = row.identity.name().lowercased();
         let previous = self.remove(&name);
-        for key in record.identity.access_keys() {
+        for key in row.identity.access_keys() {
             add_owner(&mut self.by_access_key, &key.id, &name);
         }
-        if let Some(id) = record.identity.unique_id() {
+        if let Some(id) = row.identity.unique_id() {
             add_owner(&mut self.by_unique_id, id, &name);
         }
         self.update_count(&name, |count| count + 1);
-        self.all.insert_mut(name, Arc::clone(record));
+        self.all.insert_mut(name, Arc::clone(row));
         previous
     }
 
@@ -160,15 +160,15 @@ impl Identities {
     pub(crate) fn voided(&self, id: &str) -> Vec<SharedIdentity> {
         let tombstone = self.deleted.get(&IdentityName::AccessKey(id.to_owned()));
         let names = self.by_unique_id.get(id).into_iter().flat_map(Map::keys);
-        let records = names.filter_map(|name| self.all.get(name));
-        let voided = records.filter(|record| tombstone.is_some_and(|revision| record.revision < *revision));
+        let rows = names.filter_map(|name| self.all.get(name));
+        let voided = rows.filter(|row| tombstone.is_some_and(|revision| row.revision < *revision));
         voided.cloned().collect()
     }
 
     /// Returns the identity with the highest revision among `names`.
     fn newest_of(&self, names: &Map<IdentityName, ()>) -> Option<&SharedIdentity> {
-        let records = names.keys().filter_map(|name| self.all.get(name));
-        records.max_by_key(|record| record.revision)
+        let rows = names.keys().filter_map(|name| self.all.get(name));
+        rows.max_by_key(|row| row.revision)
     }
 }
 
@@ -228,7 +228,7 @@ impl State {
     /// Stores an identity without a command or any check. This is only for a private copy of the state, with which a
     /// tool asks what would be allowed if the identity existed.
     pub fn suppose_identity(&mut self, identity: Identity) {
-        let revision = self.identity(&identity.name()).map_or(1, |record| record.revision);
+        let revision = self.identity(&identity.name()).map_or(1, |row| row.revision);
         self.put(Row::Identity(Arc::new(IdentityRow { revision, identity })));
     }
 
@@ -240,8 +240,8 @@ impl State {
     /// Returns a user by its case-sensitive name, without the path.
     pub fn user(&self, account: AccountId, name: &str) -> Option<&User> {
         let lowercase_name = IdentityName::User(account, name.to_ascii_lowercase());
-        let record = self.identity_table().all.get(&lowercase_name)?;
-        match &record.identity {
+        let row = self.identity_table().all.get(&lowercase_name)?;
+        match &row.identity {
             Identity::User(user) if user.name == name => Some(user),
             _ => None,
         }
@@ -250,8 +250,8 @@ impl State {
     /// Returns a role by its case-sensitive name, without the path.
     pub fn role(&self, account: AccountId, name: &str) -> Option<&Role> {
         let lowercase_name = IdentityName::Role(account, name.to_ascii_lowercase());
-        let record = self.identity_table().all.get(&lowercase_name)?;
-        match &record.identity {
+        let row = self.identity_table().all.get(&lowercase_name)?;
+        match &row.identity {
             Identity::Role(role) if role.name == name => Some(role),
             _ => None,
         }
@@ -260,7 +260,7 @@ impl State {
     /// Returns the ARNs of all users and roles.
     pub fn principal_arns(&self) -> Vec<String> {
         let partition = self.region().partition();
-        let arns = self.identities().filter_map(|record| match &record.identity {
+        let arns = self.identities().filter_map(|row| match &row.identity {
             Identity::User(user) => Some(user.arn(partition)),
             Identity::Role(role) => Some(role.arn(partition)),
             _ => None,
@@ -276,21 +276,21 @@ impl State {
 
     /// Returns a user, role or group by its unique ID.
     pub fn identity_with_id(&self, unique_id: &str) -> Option<&Identity> {
-        let record = self.identity_table().by_unique_id(unique_id)?;
-        Some(&record.identity)
+        let row = self.identity_table().by_unique_id(unique_id)?;
+        Some(&row.identity)
     }
 
     /// Returns an active or inactive access key, with its owner and the owner's revision.
     ///
     /// A key's tombstone counts even if the owner's next version has not arrived, or was lost with a log.
     pub fn access_key(&self, id: &str) -> Option<(&AccessKey, AccessKeyOwner<'_>, u64)> {
-        let record = self.identity_table().access_key_owner(id)?;
-        let mut keys = record.identity.access_keys().iter();
+        let row = self.identity_table().access_key_owner(id)?;
+        let mut keys = row.identity.access_keys().iter();
         let key = keys.find(|key| key.id == id)?;
-        if self.access_key_deletion(id) > Some(record.revision) && self.has(Feature::PermanentTombstones) {
+        if self.access_key_deletion(id) > Some(row.revision) && self.has(Feature::PermanentTombstones) {
             return None;
         }
-        let owner = match &record.identity {
+        let owner = match &row.identity {
             Identity::Account(account) => AccessKeyOwner::Root(account),
             Identity::User(user) => AccessKeyOwner::User(user),
             Identity::Role(_)
@@ -300,7 +300,7 @@ impl State {
             | Identity::InstanceProfile(_)
             | Identity::Organization(_) => return None,
         };
-        Some((key, owner, record.revision))
+        Some((key, owner, row.revision))
     }
 
     /// Returns the revision of an access key's tombstone. Every signed request gets here, so this allocates only if there
@@ -328,7 +328,7 @@ impl State {
 
     /// Returns all declared accounts, ordered by account ID.
     pub fn accounts(&self) -> impl Iterator<Item = &Account> {
-        self.identities().map_while(|record| match &record.identity {
+        self.identities().map_while(|row| match &row.identity {
             Identity::Account(account) => Some(account),
             _ => None,
         })
@@ -346,7 +346,7 @@ impl State {
     pub fn users(&self, account: AccountId) -> impl Iterator<Item = &User> {
         let start = IdentityName::User(account, String::new());
         let range = self.identity_table().all.range(start..);
-        range.map_while(move |(_, record)| match &record.identity {
+        range.map_while(move |(_, row)| match &row.identity {
             Identity::User(user) if user.account == account => Some(user),
             _ => None,
         })
@@ -356,7 +356,7 @@ impl State {
     pub fn roles(&self, account: AccountId) -> impl Iterator<Item = &Role> {
         let start = IdentityName::Role(account, String::new());
         let range = self.identity_table().all.range(start..);
-        range.map_while(move |(_, record)| match &record.identity {
+        range.map_while(move |(_, row)| match &row.identity {
             Identity::Role(role) if role.account == account => Some(role),
             _ => None,
         })
@@ -366,7 +366,7 @@ impl State {
     pub fn identities_like(&self, first: IdentityName) -> impl Iterator<Item = &Identity> {
         let group = count_group(&first);
         let range = self.identity_table().all.range(first..);
-        range.map_while(move |(name, record)| (count_group(name) == group).then_some(&record.identity))
+        range.map_while(move |(name, row)| (count_group(name) == group).then_some(&row.identity))
     }
 
     /// Returns the number of identities that have the kind and account of `name`.
@@ -378,7 +378,7 @@ impl State {
     /// Returns every version of the key that encrypts session tokens, oldest first.
     pub fn session_keys(&self) -> impl Iterator<Item = &SessionKey> {
         let range = self.identity_table().all.range(IdentityName::SessionKey(0)..);
-        range.map_while(|(_, record)| match &record.identity {
+        range.map_while(|(_, row)| match &row.identity {
             Identity::SessionKey(key) => Some(key),
             _ => None,
         })
@@ -433,14 +433,14 @@ impl State {
     /// Returns an identity or its tombstone, in the form in which it is sent to another Region.
     pub fn identity_update(&self, name: &IdentityName) -> Option<IdentityUpdate> {
         let deleted = || Some(IdentityUpdate::deletion(name.lowercased(), self.deletion_revision(name)?));
-        self.identity(name).map(|record| IdentityUpdate::of(record)).or_else(deleted)
+        self.identity(name).map(|row| IdentityUpdate::of(row)).or_else(deleted)
     }
 
     /// Returns every identity, and then every tombstone.
     pub(crate) fn all_identity_updates(&self) -> impl Iterator<Item = IdentityUpdate> {
         let deleted = self.identity_table().deleted();
         let deleted = deleted.map(|(name, revision)| IdentityUpdate::deletion(name.clone(), revision));
-        self.identities().map(|record| IdentityUpdate::of(record)).chain(deleted)
+        self.identities().map(|row| IdentityUpdate::of(row)).chain(deleted)
     }
 
     /// Returns the revision at which an identity was deleted, unless it has been created again.

@@ -362,7 +362,7 @@ impl State {
     /// Returns the current sequence numbers of the queued messages that tell a Region the latest news of a key. A later
     /// change of the key, or a deferral, gives such a message a higher number.
     pub fn queued_key_updates(&self, to: &Region, key: KeyRef) -> impl Iterator<Item = u64> {
-        let subjects = [Subject::Record, Subject::Confirmation, Subject::Tombstone, Subject::ImportReport];
+        let subjects = [Subject::Definition, Subject::Confirmation, Subject::Tombstone, Subject::ImportReport];
         subjects.into_iter().filter_map(move |subject| self.queued_number(to, subject(key)))
     }
 
@@ -422,7 +422,7 @@ impl State {
         let awaited =
             self.awaited_imports.iter().map(|(&key, awaited)| Row::AwaitedImport { key, awaited: Arc::clone(awaited) });
         let grants = self.grants.iter().map(|grant| Row::Grant(Arc::clone(grant)));
-        let identities = self.identities.iter().map(|record| Row::Identity(Arc::clone(record)));
+        let identities = self.identities.iter().map(|row| Row::Identity(Arc::clone(row)));
         let replication = self.identities.replication().cloned().map(Row::IdentityReplication).into_iter();
         let deleted =
             self.identities.deleted().map(|(name, revision)| Row::DeletedIdentity { name: name.clone(), revision });
@@ -470,7 +470,7 @@ impl State {
         self.upgraded_from
     }
 
-    /// Returns the record of a log loss, until every other Region has been compared with this one.
+    /// Returns the log loss that this Region tracks, until every other Region has been compared with this one.
     pub(crate) fn log_loss(&self) -> Option<&crate::data::recovery::LogLoss> {
         self.log_loss.as_deref()
     }

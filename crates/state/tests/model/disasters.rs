@@ -22,7 +22,8 @@ use crate::world::{NO_LOSSY_CHANNELS, NO_REPLICAS, Request, Requests, Step, Worl
 enum Disaster {
     /// The Region returns to an earlier state, and is reconciled with the others.
     LogLoss,
-    /// Like `LogLoss`, but with the procedure of feature level 8, in which only the other Regions resend their records.
+    /// Like `LogLoss`, but with the procedure of feature level 8, in which only the other Regions resend their
+    /// definitions.
     LogLossWithoutReconciliation,
     /// The Region stops permanently, and is removed.
     RegionLoss,
@@ -154,7 +155,7 @@ impl RecoveryModel {
                     Command::ResumeChannel(command::ResumeChannel { with: region(peer), received, acknowledged }),
                 );
             }
-            // The old procedure only resends the family's record to the victim.
+            // The old procedure only resends the family's definition to the victim.
             if self.disaster == Disaster::LogLossWithoutReconciliation {
                 let (to, keys) = (region(self.victim), vec![key_ref()]);
                 world.propose_internal(other, Command::ResendKeys(command::ResendKeys { to, keys }));
@@ -352,7 +353,7 @@ fn worlds_that_need_reconciliation(level: u32) -> [World; 2] {
 
 /// Catches a model that would miss members with different material, or a key that stays in the state Updating.
 #[test]
-fn resending_records_does_not_repair_a_family() {
+fn resending_definitions_does_not_repair_a_family() {
     let victim = 0;
     for start in worlds_that_need_reconciliation(Feature::Reconciliation.level() - 1) {
         let (_, failure) = explore(start, Disaster::LogLossWithoutReconciliation, victim);

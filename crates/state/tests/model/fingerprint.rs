@@ -25,9 +25,9 @@ impl Ranks {
     }
 }
 
-fn stamps_of_record(record: &FamilyDefinition, stamps: &mut BTreeSet<Stamp>) {
-    stamps.insert(record.stamp);
-    stamps.extend(record.roster.values().map(|entry| entry.incarnation));
+fn stamps_of_definition(definition: &FamilyDefinition, stamps: &mut BTreeSet<Stamp>) {
+    stamps.insert(definition.stamp);
+    stamps.extend(definition.roster.values().map(|entry| entry.incarnation));
 }
 
 fn stamps_of_awaited(awaited: Option<&AwaitedImport>, stamps: &mut BTreeSet<Stamp>) {
@@ -39,8 +39,10 @@ fn stamps_of_awaited(awaited: Option<&AwaitedImport>, stamps: &mut BTreeSet<Stam
 
 fn stamps_of_message(message: &Message, stamps: &mut BTreeSet<Stamp>) {
     match message {
-        Message::Record { record, .. } | Message::MoveRequest { record, .. } | Message::Contribution { record, .. } => {
-            stamps_of_record(record, stamps);
+        Message::Definition { definition, .. }
+        | Message::MoveRequest { definition, .. }
+        | Message::Contribution { definition, .. } => {
+            stamps_of_definition(definition, stamps);
         }
         Message::Confirmation { incarnation, .. }
         | Message::Tombstone { incarnation, .. }
@@ -48,8 +50,9 @@ fn stamps_of_message(message: &Message, stamps: &mut BTreeSet<Stamp>) {
             stamps.insert(*incarnation);
         }
         Message::MoveResponse { at, .. } => _ = stamps.insert(*at),
-        Message::ImportedRecord { record, imports, .. } | Message::FirstRecord { record, imports, .. } => {
-            stamps_of_record(record, stamps);
+        Message::ImportedDefinition { definition, imports, .. }
+        | Message::FirstDefinition { definition, imports, .. } => {
+            stamps_of_definition(definition, stamps);
             stamps_of_awaited(imports.awaited.as_ref(), stamps);
         }
         Message::ImportReport { incarnation, since, .. } => stamps.extend([*incarnation, *since]),
@@ -118,28 +121,28 @@ fn write_roster<'a>(
     }
 }
 
-fn write_record(text: &mut String, ranks: &Ranks, record: &FamilyDefinition) {
-    write!(text, "{}p{}", ranks.rank(record.stamp), record.primary).unwrap();
-    write_roster(text, ranks, record.roster.iter());
-    for id in &record.materials {
+fn write_record(text: &mut String, ranks: &Ranks, definition: &FamilyDefinition) {
+    write!(text, "{}p{}", ranks.rank(definition.stamp), definition.primary).unwrap();
+    write_roster(text, ranks, definition.roster.iter());
+    for id in &definition.materials {
         write!(text, "m{}", id.0[0]).unwrap();
     }
-    if let Some((id, ..)) = record.rotation.pending {
+    if let Some((id, ..)) = definition.rotation.pending {
         write!(text, "P{}", id.0[0]).unwrap();
     }
 }
 
 fn write_message(text: &mut String, ranks: &Ranks, message: &Message) {
     match message {
-        Message::Record { record, materials } | Message::Contribution { record, materials } => {
-            // Version 0 marks a record of a family that is being repaired.
-            text.push(if record.stamp.version == 0 { 'Y' } else { 'R' });
-            write_record(text, ranks, record);
+        Message::Definition { definition, materials } | Message::Contribution { definition, materials } => {
+            // Version 0 marks a definition of a family that is being repaired.
+            text.push(if definition.stamp.version == 0 { 'Y' } else { 'R' });
+            write_record(text, ranks, definition);
             write_materials(text, materials);
         }
-        Message::MoveRequest { record, materials, .. } => {
+        Message::MoveRequest { definition, materials, .. } => {
             text.push('M');
-            write_record(text, ranks, record);
+            write_record(text, ranks, definition);
             write_materials(text, materials);
         }
         Message::Confirmation { incarnation, materials, .. } => {
@@ -151,14 +154,14 @@ fn write_message(text: &mut String, ranks: &Ranks, message: &Message) {
         Message::Tombstone { incarnation, .. } | Message::Ended { incarnation, .. } => {
             write!(text, "T{}", ranks.rank(*incarnation)).unwrap();
         }
-        Message::ImportedRecord { record, imports, request } => {
+        Message::ImportedDefinition { definition, imports, request } => {
             text.push(if request.is_some() { 'M' } else { 'R' });
-            write_record(text, ranks, record);
+            write_record(text, ranks, definition);
             write_awaited(text, ranks, imports.awaited.as_ref());
         }
-        Message::FirstRecord { record, materials, imports, .. } => {
+        Message::FirstDefinition { definition, materials, imports, .. } => {
             text.push('F');
-            write_record(text, ranks, record);
+            write_record(text, ranks, definition);
             write_materials(text, materials);
             write_awaited(text, ranks, imports.awaited.as_ref());
         }

@@ -65,36 +65,36 @@ fn forge(flaw: Flaw, receiver: &State, message: &mut Message) {
     let receiver_region = receiver.region().clone();
     match (flaw, message) {
         (Flaw::StepUpFirst, message @ Message::MoveRequest { .. }) => {
-            let Message::MoveRequest { record, materials, .. } = message.clone() else {
+            let Message::MoveRequest { definition, materials, .. } = message.clone() else {
                 unreachable!("the match arm accepts only a `MoveRequest`");
             };
-            let mut record = (*record).clone();
-            record.primary = receiver_region;
-            record.stamp.epoch += 1;
-            *message = Message::Record { record: record.into(), materials };
+            let mut definition = (*definition).clone();
+            definition.primary = receiver_region;
+            definition.stamp.epoch += 1;
+            *message = Message::Definition { definition: definition.into(), materials };
         }
-        (Flaw::NoStamp, Message::Record { record, .. } | Message::FirstRecord { record, .. }) => {
-            let mut forged = (**record).clone();
-            if let Some(family) = receiver.family(record.key) {
+        (Flaw::NoStamp, Message::Definition { definition, .. } | Message::FirstDefinition { definition, .. }) => {
+            let mut forged = (**definition).clone();
+            if let Some(family) = receiver.family(definition.key) {
                 forged.stamp = forged.stamp.max(Stamp { version: family.stamp.version + 1, ..family.stamp });
             }
-            *record = forged.into();
+            *definition = forged.into();
         }
-        (Flaw::Revive, Message::Record { record, .. } | Message::FirstRecord { record, .. }) => {
-            let mut forged = (**record).clone();
+        (Flaw::Revive, Message::Definition { definition, .. } | Message::FirstDefinition { definition, .. }) => {
+            let mut forged = (**definition).clone();
             if let Some(entry) = Arc::make_mut(&mut forged.roster).get_mut(receiver.region())
-                && let Some(tombstone) = receiver.member_tombstones(record.key).next()
+                && let Some(tombstone) = receiver.member_tombstones(definition.key).next()
                 && entry.incarnation <= tombstone
             {
                 entry.incarnation.version = tombstone.version + 1;
             }
-            *record = forged.into();
+            *definition = forged.into();
         }
-        (Flaw::ActivateEarly, Message::Record { record, .. } | Message::FirstRecord { record, .. }) => {
-            let mut forged = (**record).clone();
+        (Flaw::ActivateEarly, Message::Definition { definition, .. } | Message::FirstDefinition { definition, .. }) => {
+            let mut forged = (**definition).clone();
             let pending = forged.rotation.pending.take();
             forged.materials.extend(pending.map(|(id, ..)| id));
-            *record = forged.into();
+            *definition = forged.into();
         }
         (Flaw::AnyReport, Message::ImportReport { key, epoch, since, .. }) => {
             if let (Some(family), Some(awaited)) = (receiver.family(*key), receiver.awaited_import(*key)) {

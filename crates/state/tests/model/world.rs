@@ -125,9 +125,9 @@ enum Ack {
 pub(crate) enum Flaw {
     /// The target of a primary move becomes the primary as soon as it receives the request.
     StepUpFirst,
-    /// A family record is accepted regardless of its stamp.
+    /// A family definition is accepted regardless of its stamp.
     NoStamp,
-    /// An old family record recreates a deleted member.
+    /// An old family definition recreates a deleted member.
     Revive,
     /// New material is used as soon as it arrives.
     ActivateEarly,
@@ -600,7 +600,7 @@ impl World {
         if members.iter().any(|(_, key)| transient(key)) || self.primary_count() != 1 {
             return false;
         }
-        // A key that was never replicated has no family record.
+        // A key that was never replicated has no family definition.
         if members.len() == 1 && self.regions[members[0].0].family(key_ref()).is_none() {
             return true;
         }

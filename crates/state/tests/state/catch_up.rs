@@ -79,7 +79,7 @@ fn an_older_home_region_ends_a_catch_up() {
     cluster.reconcile([OTHER, HOME], 0);
     let [home, other, ..] = &mut cluster.regions[..] else { unreachable!() };
     deliver_all(home, other);
-    assert_eq!(other.records(), home.records());
+    assert_eq!(other.rows(), home.rows());
 }
 
 /// Catches a rebuilt Region that stages every later change, because only its own side of the channel was resumed.

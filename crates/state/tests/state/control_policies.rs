@@ -138,7 +138,7 @@ fn an_account_must_agree_with_the_organization() {
 #[test]
 fn the_organization_keeps_its_encoding() {
     let identity = parse_identity(&["organization"], &|_| Some("scp:*,rcp:*".to_owned()), Vec::new());
-    let events = [Event::IdentityPut { record: IdentityRow { revision: 1, identity } }];
+    let events = [Event::IdentityPut { row: IdentityRow { revision: 1, identity } }];
     let bytes = encode_events(&events);
     // The format version, the number of events, the event's variant and the revision come first.
     assert_eq!(bytes[4], 11);
@@ -161,7 +161,7 @@ fn an_allow_list_binds_only_the_accounts_below_a_restricted_target() {
     organization.restrict_targets(&[].into());
     let identity = Identity::Organization(organization);
     assert_eq!(identity.level(), 20);
-    let events = [Event::IdentityPut { record: IdentityRow { revision: 1, identity: identity.clone() } }];
+    let events = [Event::IdentityPut { row: IdentityRow { revision: 1, identity: identity.clone() } }];
     assert_eq!(decode_events(&encode_events(&events)).unwrap(), events);
 
     state.suppose_identity(identity);

@@ -48,8 +48,8 @@ fn a_member_always_has_its_group() {
 fn groups_keep_their_encoding() {
     let group = Identity::Group(empty_group("team", GROUP_ID));
     for (identity, variant) in [(member(), 8), (group, 9)] {
-        let record = IdentityRow { revision: 1, identity };
-        let events = [Event::IdentityPut { record }];
+        let row = IdentityRow { revision: 1, identity };
+        let events = [Event::IdentityPut { row }];
         let bytes = encode_events(&events);
         // The format version, the number of events, the event's variant and the revision come first.
         assert_eq!(bytes[4], variant);

@@ -60,7 +60,7 @@ pub(crate) fn region(test_region: &TestRegion) -> Region {
 
 /// Returns the access of all users in a Region.
 fn access(test_region: &TestRegion) -> Access {
-    test_region.state.identities().flat_map(|record| access_of(&record.identity)).collect()
+    test_region.state.identities().flat_map(|row| access_of(&row.identity)).collect()
 }
 
 pub(crate) fn recover(test_region: &mut TestRegion, step: RecoveryStep) {
@@ -131,7 +131,7 @@ impl Operator {
         self.count += 1;
         let words = ["user", USERS[usize::from(user) % USERS.len()]];
         let (name, unique) = (parse_name(&words), format!("{:016}", self.count));
-        let before = home.state.identity(&name).map(|record| record.identity.clone());
+        let before = home.state.identity(&name).map(|row| row.identity.clone());
         let after = match before.clone() {
             None => {
                 Some(parse_identity(&words, &|option| (option == "id").then(|| format!("AIDA{unique}")), Vec::new()))
@@ -241,7 +241,7 @@ proptest! {
         // All Regions converge, and the home Region no longer tracks a loss.
         for other in &mut others {
             deliver_all(&mut home, other);
-            prop_assert_eq!(other.records(), home.records());
+            prop_assert_eq!(other.rows(), home.rows());
         }
         prop_assert!(home.state.identity_versions().unreconciled.is_empty());
         prop_assert_eq!(home.state.digest(), home.state.recompute_digest());
@@ -257,11 +257,11 @@ proptest! {
         let mut survivor = others[0].clone();
         operator.run(&mut home, &mut others, &lost);
         deliver_all(&mut home, &mut others[0]);
-        let expected = home.records();
+        let expected = home.rows();
         merge(&mut home, &survivor);
         reconnect(&mut home, &mut survivor);
-        prop_assert_eq!(&home.records(), &expected);
-        prop_assert_eq!(&survivor.records(), &expected);
+        prop_assert_eq!(&home.rows(), &expected);
+        prop_assert_eq!(&survivor.rows(), &expected);
     }
 
     /// Catches a new home that lacks a revocation which another remaining Region has received.
@@ -365,7 +365,7 @@ fn a_merged_account_deletion_removes_its_users() {
     Operator::default().change(&mut survivor, CREATE_OR_DELETE_USER, ADA);
     merge(&mut survivor, &other);
     reconnect(&mut survivor, &mut other);
-    assert_eq!((survivor.records(), other.records()), (vec![], vec![]));
+    assert_eq!((survivor.rows(), other.rows()), (vec![], vec![]));
 }
 
 /// Returns the IAM write that gives a user of an undeclared account exactly these AWS managed policies.

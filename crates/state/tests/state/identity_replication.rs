@@ -36,9 +36,9 @@ impl TestRegion {
         apply(&mut self.state, &proposal).outcome.is_ok()
     }
 
-    pub(crate) fn records(&self) -> Vec<IdentityRow> {
-        let records = self.state.identities();
-        records.map(|record| IdentityRow::clone(record)).collect()
+    pub(crate) fn rows(&self) -> Vec<IdentityRow> {
+        let rows = self.state.identities();
+        rows.map(|row| IdentityRow::clone(row)).collect()
     }
 }
 
@@ -92,12 +92,12 @@ proptest! {
         for other in &mut others {
             let (batch_size, loses_ack) = (7, false);
             while deliver_batch(&mut home, other, batch_size, loses_ack) {}
-            prop_assert_eq!(other.records(), home.records());
-            for record in home.records() {
-                for key in record.identity.access_keys() {
+            prop_assert_eq!(other.rows(), home.rows());
+            for row in home.rows() {
+                for key in row.identity.access_keys() {
                     let found = other.state.access_key(&key.id);
                     let (found, _, revision) = found.expect("the index has every replicated access key");
-                    prop_assert_eq!((found, revision), (key, record.revision));
+                    prop_assert_eq!((found, revision), (key, row.revision));
                 }
             }
             prop_assert_eq!(other.state.digest(), other.state.recompute_digest());

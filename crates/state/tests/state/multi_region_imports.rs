@@ -184,7 +184,7 @@ fn random_sequences_reach_the_interesting_events() {
     for (parts, at_least) in [
         (&["KeyRotationStarted"][..], 10),
         (&["KeyRotated"], 10),
-        (&["RecordApplied state=PendingImport"], 5),
+        (&["DefinitionApplied state=PendingImport"], 5),
         (&["ImportReported"], 50),
         (&["lacks it"], 5),
         (&["KeyMaterialExpired"], 5),

@@ -105,23 +105,23 @@ fn check_contents(state: &State) {
 fn check_identities(state: &State) {
     let mut ids = BTreeSet::new();
     let mut newest_revision = 0;
-    for record in state.identities() {
-        let name = record.identity.name();
-        assert_eq!(state.identity(&name), Some(record));
+    for row in state.identities() {
+        let name = row.identity.name();
+        assert_eq!(state.identity(&name), Some(row));
         assert_eq!(state.deletion_revision(&name), None, "an identity both exists and is marked as deleted");
-        newest_revision = newest_revision.max(record.revision);
+        newest_revision = newest_revision.max(row.revision);
         if let IdentityName::User(account, _) | IdentityName::Role(account, _) = &name {
             assert!(state.account_is_declared(*account), "{name} without its account");
         }
-        if let Some(id) = record.identity.unique_id() {
+        if let Some(id) = row.identity.unique_id() {
             assert!(ids.insert(id), "two identities have the same unique ID");
-            assert_eq!(state.identity_with_id(id), Some(&record.identity));
+            assert_eq!(state.identity_with_id(id), Some(&row.identity));
             assert!(state.principal_exists(id, Default::default()));
         }
-        for key in record.identity.access_keys() {
+        for key in row.identity.access_keys() {
             assert!(ids.insert(&key.id), "two identities have the same access key");
             let (found, owner, revision) = state.access_key(&key.id).unwrap();
-            assert_eq!((found, revision), (key, record.revision));
+            assert_eq!((found, revision), (key, row.revision));
             let owner = match owner {
                 AccessKeyOwner::Root(account) => IdentityName::Account(account.account),
                 AccessKeyOwner::User(user) => {
@@ -144,14 +144,14 @@ fn check_identities(state: &State) {
     // The current version of every identity is queued for every subscribed Region.
     for to in state.identity_replication().into_iter().flat_map(|replication| &replication.subscribers) {
         let queued: Vec<_> = state.outbox(to).collect();
-        for record in state.identities() {
-            let name = record.identity.name();
+        for row in state.identities() {
+            let name = row.identity.name();
             let newest = queued.iter().rev().find_map(|(_, message)| match &***message {
                 Message::Identity(update) if update.name == name => Some(update),
                 _ => None,
             });
             let newest = newest.expect("these tests deliver no messages, so every update is still queued");
-            assert_eq!(newest.identity.as_ref(), Some(&record.identity));
+            assert_eq!(newest.identity.as_ref(), Some(&row.identity));
         }
     }
 }

@@ -159,7 +159,7 @@ fn may_assume(state: &State, caller: &Caller, role: &Role) -> bool {
 fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
     let user_name = USER_NAMES[pick / 7 % USER_NAMES.len()];
     let is_free = home.state.user(account(1), user_name).is_none();
-    let targets = home.state.identities().map(|record| &record.identity);
+    let targets = home.state.identities().map(|row| &row.identity);
     let targets: Vec<_> = targets.filter(|identity| !matches!(identity, Identity::Account(_))).collect();
     let Some(&target) = targets.get(pick % targets.len().max(1)) else {
         return;
@@ -243,11 +243,11 @@ fn change_group(home: &mut TestRegion, mut group: Group, kind: u8, pick: usize, 
 
 /// Makes a change that can add a permission. The parameters are those of [`change`].
 fn grant(home: &mut TestRegion, kind: u8, pick: usize) {
-    let records = home.records();
-    let Some(record) = records.get(pick % records.len().max(1)) else {
+    let rows = home.rows();
+    let Some(row) = rows.get(pick % rows.len().max(1)) else {
         return;
     };
-    let mut identity = record.identity.clone();
+    let mut identity = row.identity.clone();
     match (kind, &mut identity) {
         (0, Identity::User(user)) => _ = user.iam.groups.insert(GROUP_ID.to_owned()),
         (1, Identity::User(user)) => user.access_keys = access_keys(Some(ACCESS_KEYS[pick / 7 % ACCESS_KEYS.len()])),

@@ -204,10 +204,10 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "key": key_json(key),
             "grant": grant.to_string(),
         }),
-        Event::IdentityPut { record } => json!({
+        Event::IdentityPut { row } => json!({
             "event": "IdentityPut",
-            "identity": record.identity.name().to_string(),
-            "revision": record.revision,
+            "identity": row.identity.name().to_string(),
+            "revision": row.revision,
         }),
         Event::IdentityDeleted { name, revision } => json!({
             "event": "IdentityDeleted",
@@ -367,7 +367,7 @@ fn describe_family_change(change: &FamilyChange) -> (&'static str, Option<&Regio
         FamilyChange::ReplicaAdded { region } => ("ReplicaAdded", Some(region)),
         FamilyChange::Confirmed { region } => ("ReplicaConfirmed", Some(region)),
         FamilyChange::ReplicaDeleted { region } => ("ReplicaGone", Some(region)),
-        FamilyChange::RecordApplied => ("FamilyRecordTaken", None),
+        FamilyChange::DefinitionApplied => ("FamilyRecordTaken", None),
         FamilyChange::MoveRequested { to } => ("PrimaryMoveRequested", Some(to)),
         FamilyChange::MoveReserved { from } => ("PrimaryMoveReserved", Some(from)),
         FamilyChange::MoveRejected { to } => ("PrimaryMoveRefused", Some(to)),

@@ -1,8 +1,8 @@
 //! Finds the messages about one multi-Region key that a log entry received from other Regions or sent to them.
 //!
-//! The history records the number of a received message but not its content, and the content of a sent message but not
-//! its number. To let a reader pair the two, both sides compute a *tag*. The sender derives it from the content, and
-//! the receiver from the events that the message caused.
+//! The history definitions the number of a received message but not its content, and the content of a sent message but
+//! not its number. To let a reader pair the two, both sides compute a *tag*. The sender derives it from the content,
+//! and the receiver from the events that the message caused.
 //!
 //! [`Family`](keyrum_state::Family) defines the terms for a multi-Region key. To *move* the primary, its Region sends a
 //! move request, and the other Region sends an *answer*.
@@ -92,7 +92,7 @@ fn sent_by(event: &Event) -> &[(Region, Message)] {
     }
 }
 
-/// Returns a tag that consists of a message kind and the stamp of a family record.
+/// Returns a tag that consists of a message kind and the stamp of a family definition.
 fn versioned_tag(kind: &str, stamp: Stamp) -> String {
     format!("{kind} {}.{}", stamp.epoch, stamp.version)
 }
@@ -100,13 +100,13 @@ fn versioned_tag(kind: &str, stamp: Stamp) -> String {
 /// Returns the tag of a sent message. A message about identities concerns no key, so its tag is empty.
 fn tag(message: &Message) -> String {
     match message {
-        Message::MoveRequest { record, .. } | Message::ImportedRecord { record, request: Some(_), .. } => {
-            versioned_tag("move", record.stamp)
+        Message::MoveRequest { definition, .. } | Message::ImportedDefinition { definition, request: Some(_), .. } => {
+            versioned_tag("move", definition.stamp)
         }
-        Message::Record { record, .. }
-        | Message::FirstRecord { record, .. }
-        | Message::ImportedRecord { record, .. }
-        | Message::Contribution { record, .. } => versioned_tag("record", record.stamp),
+        Message::Definition { definition, .. }
+        | Message::FirstDefinition { definition, .. }
+        | Message::ImportedDefinition { definition, .. }
+        | Message::Contribution { definition, .. } => versioned_tag("record", definition.stamp),
         Message::MoveResponse { at, .. } => format!("answer {}", at.epoch),
         Message::Confirmation { .. } => CONFIRMATION.to_owned(),
         Message::Tombstone { .. } | Message::Ended { .. } => TOMBSTONE.to_owned(),
@@ -120,9 +120,9 @@ fn possible_cause_tags(event: &Event) -> Vec<String> {
     let direct = match event {
         Event::KeyReplicated { family, .. } => Some(versioned_tag("record", family.stamp)),
         Event::FamilyChanged { change, family, .. } => match change {
-            FamilyChange::RecordApplied => Some(versioned_tag("record", family.stamp)),
+            FamilyChange::DefinitionApplied => Some(versioned_tag("record", family.stamp)),
             FamilyChange::SteppedUp | FamilyChange::Recovered => {
-                // The new primary increased the version after it received the record.
+                // The new primary increased the version after it received the definition.
                 let version = family.stamp.version.saturating_sub(1);
                 Some(versioned_tag("record", Stamp { version, ..family.stamp }))
             }
@@ -154,16 +154,16 @@ pub(super) fn describe(message: &Message) -> String {
         count => format!("{count} materials"),
     };
     match message {
-        Message::Record { record, .. }
-        | Message::FirstRecord { record, .. }
-        | Message::ImportedRecord { record, request: None, .. } => {
-            format!("record {}.{}", record.stamp.primary_number(), record.stamp.version)
+        Message::Definition { definition, .. }
+        | Message::FirstDefinition { definition, .. }
+        | Message::ImportedDefinition { definition, request: None, .. } => {
+            format!("record {}.{}", definition.stamp.primary_number(), definition.stamp.version)
         }
         Message::Confirmation { materials, .. } => {
             format!("confirmation of {}", versions(materials.len()))
         }
         Message::Tombstone { .. } | Message::Ended { .. } => "tombstone".to_owned(),
-        Message::MoveRequest { .. } | Message::ImportedRecord { .. } => "request to become primary".to_owned(),
+        Message::MoveRequest { .. } | Message::ImportedDefinition { .. } => "request to become primary".to_owned(),
         Message::Identity(update) => update.name.to_string(),
         Message::Contribution { materials, .. } => {
             format!("contribution of {}", versions(materials.len()))

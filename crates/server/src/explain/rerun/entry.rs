@@ -59,7 +59,7 @@ enum Rank {
 fn effect_of(event: &Event, before: &State) -> Option<(Rank, String)> {
     let of_key = |key: &KeyRef, effect: &str| Some((Rank::Main, format!("key {} {effect}", key.id)));
     match event {
-        Event::IdentityPut { record } => effect_on_identity(&record.identity.name(), before),
+        Event::IdentityPut { row } => effect_on_identity(&row.identity.name(), before),
         Event::IdentityDeleted { name, .. } => deletion_of(name),
         Event::IdentityReplicated { update, .. } | Event::IdentityMerged { update, .. } => match update.identity {
             Some(_) => effect_on_identity(&update.name, before),

@@ -56,12 +56,13 @@ impl HoldCapture {
 /// Returns whether a message creates a replica in the Region `to`, which a roster entry with `initial_settings` shows.
 /// Deciding by message type alone would depend on when the outbox was trimmed.
 fn creates_replica(message: &Message, to: &Region) -> bool {
-    let (Message::Record { record, .. } | Message::FirstRecord { record, .. } | Message::ImportedRecord { record, .. }) =
-        message
+    let (Message::Definition { definition, .. }
+    | Message::FirstDefinition { definition, .. }
+    | Message::ImportedDefinition { definition, .. }) = message
     else {
         return false;
     };
-    let entry = record.roster.get(to);
+    let entry = definition.roster.get(to);
     entry.is_some_and(|entry| entry.initial_settings.is_some())
 }
 

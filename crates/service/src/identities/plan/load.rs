@@ -232,9 +232,9 @@ impl IdentityManager {
         for planned in all {
             let resource = declared_resource(&planned.name());
             if !baseline.explains_differences(&resource)
-                && let Some(record) = state.identity(&planned.name())
+                && let Some(row) = state.identity(&planned.name())
                 && let edit = IdentityEdit::find(planned, state, baseline)
-                && let edited = self.edited(state, &edit, Some(&record.identity), &mut Vec::new())?
+                && let edited = self.edited(state, &edit, Some(&row.identity), &mut Vec::new())?
                 && self.differences(planned, &edited)?.iter().any(|property| *property != ACCESS_KEYS)
             {
                 baseline.doubt(&resource);
@@ -271,7 +271,7 @@ impl IdentityManager {
         find_removals(&mut trial, baseline, &mut changes, notes)?;
         for planned in all {
             let (name, edit) = (planned.name(), IdentityEdit::find(planned, state, baseline));
-            let existing = trial.identity(&name).map(|record| &record.identity);
+            let existing = trial.identity(&name).map(|row| &row.identity);
             let has_deleted_account =
                 name.account().map(IdentityName::Account).is_some_and(|it| it != name && was_deleted(&trial, &it));
             let is_changed = match existing {
@@ -409,7 +409,7 @@ fn removed_identities(state: &State, baseline: &Baseline) -> Vec<IdentityName> {
         let resource = declared_resource(name);
         baseline.is_undefined(&resource) && baseline.edits(&resource).has(DEFINITION)
     };
-    state.identities().map(|record| record.identity.name()).filter(is_removed).collect()
+    state.identities().map(|row| row.identity.name()).filter(is_removed).collect()
 }
 
 /// Adds the access keys and identities that were removed from the file to `changes`, and takes them out of `trial`.
@@ -421,7 +421,7 @@ fn find_removals(
 ) -> Result<(), IdentityError> {
     let state = trial.clone();
     remember_revoked_keys(&state, baseline);
-    for identity in state.identities().map(|record| &record.identity) {
+    for identity in state.identities().map(|row| &row.identity) {
         let name = identity.name();
         let is_taken = |id: &str| state.access_key(id).is_some() && takes_key(id, &name, baseline);
         let taken = Vec::from_iter(identity.access_keys().iter().map(|key| &key.id).filter(|id| is_taken(id)));
@@ -455,7 +455,7 @@ fn find_removals(
 fn undeclared_notes(state: &State, defined: BTreeMap<String, Definition>) -> Vec<String> {
     let baseline = Baseline::read(state, defined, BTreeSet::new(), UpdateScope::Nothing);
     let mut notes = Vec::new();
-    for identity in state.identities().map(|record| &record.identity) {
+    for identity in state.identities().map(|row| &row.identity) {
         let name = identity.name();
         let resource = declared_resource(&name);
         if baseline.earlier_sources(&resource).is_some_and(|source| is_only_applied(&baseline, source)) {

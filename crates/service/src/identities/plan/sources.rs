@@ -64,7 +64,7 @@ pub(super) fn is_only_applied(baseline: &Baseline, source: &str) -> bool {
 
 /// Returns the resources of the identities and access keys that exist.
 fn existing_resources(state: &State) -> BTreeSet<String> {
-    let identities = || state.identities().map(|record| &record.identity);
+    let identities = || state.identities().map(|row| &row.identity);
     let keys = identities().flat_map(Identity::access_keys).map(|key| key_resource(&key.id));
     identities().map(|identity| declared_resource(&identity.name())).chain(keys).collect()
 }
@@ -167,7 +167,7 @@ pub(super) fn keys_of_unknown_source(
     let is_new = |resource: &String| !baseline.edits(resource).are_known();
 
     let owners = all.iter().map(PlannedIdentity::name).filter(|name| is_new(&declared_resource(name)));
-    let keys = owners.filter_map(|name| state.identity(&name)).flat_map(|record| record.identity.access_keys());
+    let keys = owners.filter_map(|name| state.identity(&name)).flat_map(|row| row.identity.access_keys());
     let resources = keys.map(|key| key_resource(&key.id)).filter(|it| is_new(it) && !defined.contains_key(it));
 
     // Adding such a key's ID to the file must not enable it.

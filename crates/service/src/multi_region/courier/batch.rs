@@ -33,14 +33,16 @@ pub(super) fn first_batch<'m>(waiting: impl Iterator<Item = (u64, &'m Arc<Messag
 /// Estimates the encoded size of a message. Only the parts that can be large are measured.
 pub(super) fn bytes_of(message: &Message) -> usize {
     match message {
-        Message::Record { record, materials }
-        | Message::Contribution { record, materials }
-        | Message::MoveRequest { record, materials, .. } => {
-            bytes_of_record(record) + SMALL_PART_BYTES * materials.len()
+        Message::Definition { definition, materials }
+        | Message::Contribution { definition, materials }
+        | Message::MoveRequest { definition, materials, .. } => {
+            bytes_of_definition(definition) + SMALL_PART_BYTES * materials.len()
         }
-        Message::ImportedRecord { record, imports, .. } => bytes_of_record(record) + bytes_of_imports(imports),
-        Message::FirstRecord { record, materials, imports, .. } => {
-            bytes_of_record(record) + SMALL_PART_BYTES * materials.len() + bytes_of_imports(imports)
+        Message::ImportedDefinition { definition, imports, .. } => {
+            bytes_of_definition(definition) + bytes_of_imports(imports)
+        }
+        Message::FirstDefinition { definition, materials, imports, .. } => {
+            bytes_of_definition(definition) + SMALL_PART_BYTES * materials.len() + bytes_of_imports(imports)
         }
         Message::Confirmation { materials, .. } => SMALL_PART_BYTES + MATERIAL_ID_BYTES * materials.len(),
         Message::Identity(update) => update.identity.as_ref().map_or(SMALL_PART_BYTES, bytes_of_identity),
@@ -85,9 +87,9 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
     SMALL_PART_BYTES + SMALL_PART_BYTES * identity.access_keys().len() + policies_and_tags
 }
 
-/// Estimates the size of a multi-Region key's shared record, including its roster (the list of member keys) and the
+/// Estimates the size of a multi-Region key's shared definition, including its roster (the list of member keys) and the
 /// initial settings of new replicas.
-pub(super) fn bytes_of_record(record: &FamilyDefinition) -> usize {
+pub(super) fn bytes_of_definition(definition: &FamilyDefinition) -> usize {
     let entry_bytes = |entry: &keyrum_state::RosterEntry| {
         let initial = entry.initial_settings.as_deref().map_or(0, |initial| {
             let tags: usize = initial.tags.iter().map(|(name, value)| name.len() + value.len()).sum();
@@ -97,6 +99,6 @@ pub(super) fn bytes_of_record(record: &FamilyDefinition) -> usize {
         SMALL_PART_BYTES + MATERIAL_ID_BYTES * entry.confirmed.len() + initial
     };
 
-    let roster: usize = record.roster.values().map(entry_bytes).sum();
-    SMALL_PART_BYTES + roster + MATERIAL_ID_BYTES * record.materials.len()
+    let roster: usize = definition.roster.values().map(entry_bytes).sum();
+    SMALL_PART_BYTES + roster + MATERIAL_ID_BYTES * definition.materials.len()
 }

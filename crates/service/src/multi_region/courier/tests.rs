@@ -104,7 +104,7 @@ async fn an_awaited_message_ends_the_batching_delay() {
 /// Catches a new replica's message that counts as load, which would also mean that it cannot end a batching delay.
 #[test]
 fn new_replicas_do_not_delay_the_next_delivery() {
-    let record = Arc::new(FamilyDefinition {
+    let definition = Arc::new(FamilyDefinition {
         key: tombstone(1).1.key().unwrap(),
         spec: KeySpec::SymmetricDefault,
         usage: KeyUsage::EncryptDecrypt,
@@ -115,9 +115,13 @@ fn new_replicas_do_not_delay_the_next_delivery() {
         materials: Vec::new(),
         rotation: Default::default(),
     });
-    let update = Message::Record { record: record.clone(), materials: Vec::new() };
-    let creation =
-        Message::FirstRecord { record, materials: Vec::new(), imports: Default::default(), created: UnixMillis(0) };
+    let update = Message::Definition { definition: definition.clone(), materials: Vec::new() };
+    let creation = Message::FirstDefinition {
+        definition,
+        materials: Vec::new(),
+        imports: Default::default(),
+        created: UnixMillis(0),
+    };
 
     for (message, delays) in [(update, true), (creation, false)] {
         let (start, empties_queue) = (Instant::now(), true);

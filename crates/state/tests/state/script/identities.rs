@@ -250,8 +250,8 @@ pub(crate) fn identity_text(identity: &Identity) -> String {
     text + &keys_text(identity.access_keys())
 }
 
-pub(crate) fn record_text(record: &IdentityRow) -> String {
-    format!("{}: {}", record.revision, identity_text(&record.identity))
+pub(crate) fn row_text(row: &IdentityRow) -> String {
+    format!("{}: {}", row.revision, identity_text(&row.identity))
 }
 
 pub(crate) fn update_text(update: &IdentityUpdate) -> String {
@@ -266,7 +266,7 @@ pub(crate) fn update_text(update: &IdentityUpdate) -> String {
 pub(crate) fn show(state: &State, words: &[&str]) -> Option<Vec<String>> {
     Some(match words[0] {
         "identities" => {
-            let mut lines: Vec<_> = state.identities().map(|record| record_text(record)).collect();
+            let mut lines: Vec<_> = state.identities().map(|row| row_text(row)).collect();
             // The last line shows the home Region, where identities are changed, and the Regions that receive its
             // changes.
             if let Some(replication) = state.identity_replication() {

@@ -10,7 +10,7 @@ use keyrum_state::{
 };
 use keyrum_types::{AliasName, GrantId, KeyId, MaterialId, Region};
 
-use crate::script::identities::{record_text, update_text};
+use crate::script::identities::{row_text, update_text};
 use crate::script::{domain_key, key_stores};
 
 /// Returns the transcript name, such as `m2`, of a version that [`material`](crate::script::material) created.
@@ -215,7 +215,7 @@ pub(crate) fn event_text(event: &Event) -> String {
         Event::GrantRetired { key, grant } | Event::GrantRevoked { key, grant } => {
             format!("{name} {} of {}", grant_name(grant), key.id)
         }
-        Event::IdentityPut { record } => format!("{name} {}", record_text(record)),
+        Event::IdentityPut { row } => format!("{name} {}", row_text(row)),
         Event::IdentityDeleted { name: identity, revision } => format!("{name} {revision}: {identity}"),
         Event::IdentitiesShared { with } => format!("{name} with {with}"),
         Event::IdentitiesAwaited { from, through } => {
@@ -336,23 +336,23 @@ fn shared_imports_text(imports: &SharedImports) -> String {
 }
 
 pub(crate) fn message_text(message: &Message) -> String {
-    let family_record_text = |record: &FamilyDefinition, materials: &[MaterialVersion]| {
-        let (primary_number, version) = (record.stamp.primary_number(), record.stamp.version);
+    let definition_text = |definition: &FamilyDefinition, materials: &[MaterialVersion]| {
+        let (primary_number, version) = (definition.stamp.primary_number(), definition.stamp.version);
         format!(
             "{} {primary_number}.{version} primary={} [{}] with {} of {} materials",
-            record.key.id,
-            record.primary,
-            roster_text(record.roster.iter()),
+            definition.key.id,
+            definition.primary,
+            roster_text(definition.roster.iter()),
             materials.len(),
-            record.materials.len()
+            definition.materials.len()
         )
     };
     match message {
-        Message::Record { record, materials } => {
-            format!("record {}", family_record_text(record, materials))
+        Message::Definition { definition, materials } => {
+            format!("record {}", definition_text(definition, materials))
         }
-        Message::Contribution { record, materials } => {
-            format!("contribution {}", family_record_text(record, materials))
+        Message::Contribution { definition, materials } => {
+            format!("contribution {}", definition_text(definition, materials))
         }
         Message::Confirmation { key, incarnation, materials } => {
             format!("confirmation {} @{} has {} materials", key.id, incarnation.version, materials.len())
@@ -364,17 +364,19 @@ pub(crate) fn message_text(message: &Message) -> String {
             let seconds = at.0 / 1000;
             format!("end {} @{} at {seconds}", key.id, incarnation.version)
         }
-        Message::MoveRequest { record, materials, .. } => format!("request {}", family_record_text(record, materials)),
-        Message::ImportedRecord { record, imports, request } => {
+        Message::MoveRequest { definition, materials, .. } => {
+            format!("request {}", definition_text(definition, materials))
+        }
+        Message::ImportedDefinition { definition, imports, request } => {
             let kind = if request.is_some() { "request" } else { "record" };
-            let text = format!("{kind} {}", family_record_text(record, &[]));
+            let text = format!("{kind} {}", definition_text(definition, &[]));
             text + &shared_imports_text(imports)
         }
-        Message::FirstRecord { record, materials, imports, created } => {
-            let record = family_record_text(record, materials);
+        Message::FirstDefinition { definition, materials, imports, created } => {
+            let definition = definition_text(definition, materials);
             let created_seconds = created.0 / 1000;
             let imports = shared_imports_text(imports);
-            format!("first-record {record}, created={created_seconds}{imports}")
+            format!("first-record {definition}, created={created_seconds}{imports}")
         }
         Message::ImportReport { key, incarnation, has_material, .. } => {
             let has = if *has_material { "has" } else { "lacks" };
