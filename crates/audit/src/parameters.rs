@@ -46,7 +46,10 @@ static MEMBERS: LazyLock<Vec<Vec<RecordedMember>>> =
 /// Resolves an operation's allowlist against the service model.
 fn recorded_members(operation: Operation) -> Vec<RecordedMember> {
     let (model, audit) = (Model::get(), &operation.descriptor().audit);
-    let Some(operation) = model.operation(operation.name()).filter(|_| !audit.parameters.is_empty()) else {
+    if audit.parameters.is_empty() {
+        return Vec::new();
+    }
+    let Some(operation) = model.operation(operation.name()) else {
         return Vec::new();
     };
     let members = model.members(operation.input);

@@ -254,8 +254,8 @@ impl PendingRecord<'_> {
         // The accounts whose keys were actually used also get the record. A denied request is recorded only for the
         // caller's account.
         let used_accounts = trace_data.used.iter().flatten().map(|(key, _)| key.account);
-        let listed_resources = resources.iter().filter(|_| result.is_ok());
-        let owners = used_accounts.chain(listed_resources.map(|resource| resource.account));
+        let listed_resources = if result.is_ok() { resources.as_slice() } else { &[] };
+        let owners = used_accounts.chain(listed_resources.iter().map(|resource| resource.account));
         let mut owners: Vec<AccountId> = owners.filter(|owner| *owner != account).collect();
         owners.sort_unstable();
         owners.dedup();
@@ -296,7 +296,9 @@ impl PendingRecord<'_> {
             _ => None,
         };
 
-        if let Some(name) = text("aliasName").filter(|_| result.is_ok()) {
+        if result.is_ok()
+            && let Some(name) = text("aliasName")
+        {
             let account = context.caller.account;
             resources.push(Resource {
                 account,
@@ -317,8 +319,10 @@ impl PendingRecord<'_> {
     /// Returns the `responseElements` of a write that succeeded but is not recorded from the event history, because it
     /// changed nothing.
     fn no_op_response_elements(&self, resources: &[Resource], body: &[u8]) -> Vec<u8> {
-        let key = resources.iter().find(|resource| !resource.is_alias);
-        let Some(key) = key.filter(|_| self.operation.id.descriptor().audit.has_response) else {
+        if !self.operation.id.descriptor().audit.has_response {
+            return Vec::new();
+        }
+        let Some(key) = resources.iter().find(|resource| !resource.is_alias) else {
             return Vec::new();
         };
         let mut object = ObjectWriter::new();
@@ -340,10 +344,12 @@ impl PendingRecord<'_> {
             _ => &["keyMaterialId"],
         };
 
+        let (used, key_store) =
+            if succeeded { (&trace_data.used[..], trace_data.key_store.as_ref()) } else { (&[][..], None) };
+
         // Pair each member name with the ID of the material that was used, and skip keys without one.
-        let used = trace_data.used.iter().flatten().filter(|_| succeeded);
+        let used = used.iter().flatten();
         let mut versions = names.iter().zip(used).filter_map(|(name, (_, id))| Some((*name, (*id)?))).peekable();
-        let key_store = trace_data.key_store.as_ref().filter(|_| succeeded);
         if versions.peek().is_none() && trace_data.recipient.is_empty() && key_store.is_none() {
             return Vec::new();
         }

@@ -131,10 +131,12 @@ impl Trail {
 
     /// Returns the reason if an operation on the storage hangs.
     fn hang_reason(&self) -> Option<Arc<str>> {
-        let is_hung = self.shared.storage.busy_for() >= HUNG_AFTER;
-        is_hung.then(|| {
-            format!("a write to the audit file has waited more than {} s; check its disk", HUNG_AFTER.as_secs()).into()
-        })
+        if self.shared.storage.busy_for() < HUNG_AFTER {
+            return None;
+        }
+        Some(
+            format!("a write to the audit file has waited more than {} s; check its disk", HUNG_AFTER.as_secs()).into(),
+        )
     }
 
     /// If writes are failing, or hang and hold up requests, returns a message with the reason and the effect on requests.
@@ -148,7 +150,10 @@ impl Trail {
         }
 
         let failure = self.shared.progress.borrow().failure.clone();
-        let reason = hang_reason.filter(|_| self.shared.required).or(failure)?;
+        let reason = match hang_reason {
+            Some(reason) if self.shared.required => reason,
+            _ => failure?,
+        };
         let effect = match (self.shared.required, lock(&self.shared.buffer).dropped) {
             (true, _) => "requests are rejected until records can be written again".to_owned(),
             (false, 0) => "requests are still served, and records will be lost when the buffer is full".to_owned(),

@@ -156,7 +156,10 @@ impl LocalRegions {
             let leader = entry.leader(Node::is_ready).filter(|node| !is_current(node))?;
             // If the current node is a follower, any leader of its term or a later one is better.
             let rank_to_beat = (term, if current.node.is_leader() { id } else { 0 });
-            (leader.backend.leader_rank() > rank_to_beat).then_some(leader)?
+            if leader.backend.leader_rank() <= rank_to_beat {
+                return None;
+            }
+            leader
         };
         Some(entry.to_chosen(node, current.any_node))
     }

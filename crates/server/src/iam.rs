@@ -220,9 +220,11 @@ fn invalid_input(message: impl Into<String>) -> ApiError {
 /// Returns the HTTP response for the result of the operation `name`.
 pub fn http_response(name: &str, output: Output, id: RequestUid) -> Response<Full<Bytes>> {
     let (response, result) = (format!("{name}Response"), format!("{name}Result"));
+    let mut members = Vec::new();
     // Clients require the result element of an operation that has an output structure, even an empty one.
-    let has_result = !output.0.is_empty() || name == "UpdateRole";
-    let mut members = Vec::from_iter(has_result.then_some((&*result, MemberValue::Group(output.0))));
+    if !output.0.is_empty() || name == "UpdateRole" {
+        members.push((&*result, MemberValue::Group(output.0)));
+    }
     members.push(("ResponseMetadata", query::request_id(id)));
     query::xml_response(200, NAMESPACE, &response, &members)
 }

@@ -75,14 +75,17 @@ impl KeyMetadata {
     /// Returns why a KMS key cannot use this key, in which case CreateKey fails with
     /// XksKeyInvalidConfigurationException.
     pub fn defect(&self) -> Option<&'static str> {
-        [
-            (self.is_aes_256, "the external key's keySpec is not AES_256"),
-            (self.can_encrypt, "the external key's keyUsage lacks ENCRYPT"),
-            (self.can_decrypt, "the external key's keyUsage lacks DECRYPT"),
-            (self.enabled, "the external key's keyStatus is not ENABLED"),
-        ]
-        .into_iter()
-        .find_map(|(is_met, defect)| (!is_met).then_some(defect))
+        if !self.is_aes_256 {
+            Some("the external key's keySpec is not AES_256")
+        } else if !self.can_encrypt {
+            Some("the external key's keyUsage lacks ENCRYPT")
+        } else if !self.can_decrypt {
+            Some("the external key's keyUsage lacks DECRYPT")
+        } else if !self.enabled {
+            Some("the external key's keyStatus is not ENABLED")
+        } else {
+            None
+        }
     }
 }
 

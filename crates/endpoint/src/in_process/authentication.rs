@@ -174,8 +174,12 @@ impl LocalNodes {
         };
 
         add_request_details(&mut caller, request, claim);
-        let selection = selection.filter(|_| has_caller && role_url::replaces(&caller));
-        if let Some(selection) = selection {
+        let mut role_from_url = false;
+        if let Some(selection) = selection
+            && has_caller
+            && role_url::replaces(&caller)
+        {
+            role_from_url = true;
             caller = role_url::caller(selection, &caller, &*credentials)?;
             add_request_details(&mut caller, request, claim);
         }
@@ -206,7 +210,7 @@ impl LocalNodes {
             dry_run: false,
             pinned_view: None,
         };
-        Ok(Authenticated { context, role_from_url: selection.is_some(), repeat_until: None })
+        Ok(Authenticated { context, role_from_url, repeat_until: None })
     }
 }
 

@@ -31,7 +31,9 @@ impl LocalNodes {
         request: &ApiRequest<'_>,
         metrics: &RequestMetrics,
     ) -> Response<Full<Bytes>> {
-        if let Some(upstream) = self.upstream.as_ref().filter(|_| !console::is_for_console(&request.http.parts)) {
+        if let Some(upstream) = &self.upstream
+            && !console::is_for_console(&request.http.parts)
+        {
             return upstream.forward_iam(request.http, self).await;
         }
         let mut timer = RequestTimer::unknown();

@@ -116,7 +116,7 @@ impl LocalNodes {
                 service: request.service.name(),
                 read_only: !request.is_write(),
                 action,
-                role: role.as_deref().filter(|_| result.is_ok()),
+                role: if result.is_ok() { role.as_deref() } else { None },
                 request: request.http,
                 context: &authenticated.context,
                 parameters,

@@ -311,8 +311,7 @@ impl Node {
     pub(super) async fn metrics(&self, client: &ClientInfo, wait: Duration) -> Option<String> {
         let fetch = self.fetch(METRICS_PATH, Some(client));
         let (status, body) = timeout(wait, fetch).await.ok()??;
-        let body = body.to_vec();
-        status.is_success().then(|| String::from_utf8(body).ok()).flatten()
+        if status.is_success() { String::from_utf8(body.to_vec()).ok() } else { None }
     }
 
     /// Fetches a health or metrics path, on behalf of `client` or of the proxy itself.

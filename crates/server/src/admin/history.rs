@@ -73,7 +73,7 @@ pub struct LogEntry {
 pub(super) async fn search(service: &Service, request: LogRequest) -> Result<Value, AdminError> {
     let group = service.group();
     // Messages are listed only on request, and only for a search by key.
-    let key = request.search.filter.key_id.filter(|_| request.with_messages);
+    let key = if request.with_messages { request.search.filter.key_id } else { None };
     let matches = run_search(group, request).await?;
     let waiting = match key {
         Some(key) => service.inspect_state(move |state| messages::undelivered(state, key)).await,
@@ -135,14 +135,17 @@ fn to_log_entry(state: &State, entry: &HistoryEntry, filter: &HistoryFilter, wit
         }
         _ => event_json(state, event),
     };
-    let key = filter.key_id.filter(|_| with_messages);
+    let exchanges = match filter.key_id {
+        Some(key) if with_messages => messages::exchanges(entry, key),
+        _ => Vec::new(),
+    };
     LogEntry {
         index: entry.index,
         at_ms: entry.at.0,
         caller: entry.caller.clone(),
         command: entry.command.clone(),
         events: shown.map(to_json).collect(),
-        exchanges: key.map_or_default(|key| messages::exchanges(entry, key)),
+        exchanges,
     }
 }
 

@@ -374,9 +374,11 @@ fn parse_name(text: &str, arns: &[String]) -> Result<IdentityName, PrincipalErro
     if name.account().is_none() {
         name = name.resolve(arns)?;
     }
-    // A change that is meant for one session must not affect its role.
-    let identity = identity_of(&name).filter(|_| !matches!(name, PrincipalName::Session(..)));
-    identity.ok_or_else(|| PrincipalError::Invalid(text.to_owned()))
+    match identity_of(&name) {
+        // A change that is meant for one session must not affect its role.
+        Some(identity) if !matches!(name, PrincipalName::Session(..)) => Ok(identity),
+        _ => Err(PrincipalError::Invalid(text.to_owned())),
+    }
 }
 
 /// Returns the identity behind a principal, or `None` if its name lacks the account.

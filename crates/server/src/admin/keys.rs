@@ -191,9 +191,12 @@ fn rotating_to(state: &State, key: &Key) -> Option<MaterialId> {
 
 /// Returns the IDs of the versions of a key's imported material whose bytes this Region lacks.
 fn needs_import(state: &State, key: &Key) -> Vec<String> {
+    if key.origin != Origin::External {
+        return Vec::new();
+    }
     let pending = state.imports(key.reference()).and_then(|imports| imports.pending.as_ref());
     let absent = key.materials.iter().chain(pending).filter(|version| !version.has_bytes());
-    absent.filter(|_| key.origin == Origin::External).map(|version| version.id.to_string()).collect()
+    absent.map(|version| version.id.to_string()).collect()
 }
 
 fn key_row(state: &State, key: &Key) -> KeyRow {

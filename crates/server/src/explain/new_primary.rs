@@ -17,7 +17,7 @@ use crate::protocol::model::OperationModel;
 pub(super) fn region_of(explanation: &Explanation) -> Option<Region> {
     let name = explanation.request.as_ref()?["PrimaryRegion"].as_str()?;
     let is_move = explanation.operation == Operation::UpdatePrimaryRegion.name() && name != explanation.region;
-    name.parse().ok().filter(|_| is_move)
+    if is_move { name.parse().ok() } else { None }
 }
 
 /// Records which Region decides next about a request that has passed all checks here.
@@ -40,9 +40,11 @@ pub(super) async fn dry_run(
     let is_target =
         operation.id == Operation::UpdatePrimaryRegion && request["PrimaryRegion"] == service.region().as_str();
     let id = request["KeyId"].as_str().and_then(|text| text.rsplit('/').next()?.parse().ok());
-    let id = id.filter(|_| is_target).ok_or(
-        "as_new_primary requires UpdatePrimaryRegion with a key ID or ARN, and with this Region as PrimaryRegion",
-    )?;
+    let (true, Some(id)) = (is_target, id) else {
+        let message =
+            "as_new_primary requires UpdatePrimaryRegion with a key ID or ARN, and with this Region as PrimaryRegion";
+        return Err(message.to_owned());
+    };
     let key = KeyRef { account: context.caller.account, id };
     let (outcome, evidence) = with_evidence(service.preview_as_new_primary(context, key)).await;
     let outcome = outcome.map_err(|error| api_error(service, context, operation.name, error));

@@ -19,7 +19,7 @@ pub(super) async fn list(
     let member = |name: &str| explanation.request.as_ref()?[name].as_str()?.parse::<Region>().ok();
     for name in ["ReplicaRegion", "PrimaryRegion"] {
         let is_given = question.request.contains_key(name) || sets_condition(question, &format!("kms:{name}"));
-        if let Some(region) = member(name).filter(|_| !is_given) {
+        if !is_given && let Some(region) = member(name) {
             notes.push(format!(
                 "A {name} other than {region}, which was assumed. Set this request parameter to check another."
             ));

@@ -88,9 +88,10 @@ impl FromStr for WebOrigin {
             return Err(invalid());
         }
         let (scheme, host) = (scheme.to_ascii_lowercase(), host.to_ascii_lowercase());
-        let is_default_port = matches!((&*scheme, uri.port_u16()), ("http", Some(80)) | ("https", Some(443)));
-        let port = uri.port_u16().filter(|_| !is_default_port);
-        let port = port.map_or_else(String::new, |port| format!(":{port}"));
+        let port = match (&*scheme, uri.port_u16()) {
+            ("http", Some(80)) | ("https", Some(443)) | (_, None) => String::new(),
+            (_, Some(port)) => format!(":{port}"),
+        };
         Ok(Self(format!("{scheme}://{host}{port}")))
     }
 }

@@ -343,10 +343,10 @@ async fn open(shared: &Shared, mut stream: BoxStream, peer_addr: &str) -> io::Re
     // Only the cluster's own proxies address a node by its internal name.
     let hello = handshake.client_hello();
     let is_remote_proxy = hello.server_name().is_some_and(|name| name.ends_with(NODE_NAME_SUFFIX));
-    let config = match (remote_proxies.filter(|_| is_remote_proxy), tls) {
-        (Some(credentials), _) => credentials.for_operators()?,
-        (None, Some(tls)) => tls.current(shared.blocking).await?,
-        (None, None) => {
+    let config = match (remote_proxies, tls) {
+        (Some(credentials), _) if is_remote_proxy => credentials.for_operators()?,
+        (_, Some(tls)) => tls.current(shared.blocking).await?,
+        (_, None) => {
             return Err(io::Error::other("TLS is not enabled for clients on this port"));
         }
     };
@@ -499,7 +499,9 @@ async fn respond(
     let client = triage.proxied_client.unwrap_or(info.client);
 
     // Forward the request if it is for another service.
-    if let Some(forwarder) = forwarder.filter(|_| triage.must_forward) {
+    if triage.must_forward
+        && let Some(forwarder) = forwarder
+    {
         let body = Either::Left(body);
         return forward(forwarder, parts, body, guard.arrival(shared, id, client), guard).await;
     }

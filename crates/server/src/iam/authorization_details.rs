@@ -36,12 +36,16 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> IamResult {
             items.push((format!("{kind:?} {}", name.to_ascii_lowercase()), Item::Holder(identity)));
         }
     }
-    let own = call.state.identities_like(EntityKind::Policy.identity_name(call.account, "")).map(Entity::of);
-    let own = own.map(|policy| call.arn_of_kind(EntityKind::Policy, policy.path, policy.name));
-    let of_aws = usages.keys().filter(|arn| is_evaluated_aws_policy(call, arn)).map(|arn| (*arn).to_owned());
-    let arns =
-        own.filter(|_| is_selected("LocalManagedPolicy")).chain(of_aws.filter(|_| is_selected("AWSManagedPolicy")));
-    items.extend(arns.map(|arn| (arn.clone(), Item::Policy(arn))));
+    if is_selected("LocalManagedPolicy") {
+        for policy in call.state.identities_like(EntityKind::Policy.identity_name(call.account, "")).map(Entity::of) {
+            let arn = call.arn_of_kind(EntityKind::Policy, policy.path, policy.name);
+            items.push((arn.clone(), Item::Policy(arn)));
+        }
+    }
+    if is_selected("AWSManagedPolicy") {
+        let arns = usages.keys().filter(|arn| is_evaluated_aws_policy(call, arn)).map(|arn| (*arn).to_owned());
+        items.extend(arns.map(|arn| (arn.clone(), Item::Policy(arn))));
+    }
 
     // Describe the items of one page.
     let (page, mut members) = call.select_page(items)?;

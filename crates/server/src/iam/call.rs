@@ -127,7 +127,7 @@ impl<'c, 'a> Call<'c, 'a> {
         | IdentityName::InstanceProfile(_, name)
         | IdentityName::Policy(_, name) = &name
         {
-            let path = self.optional("Path").filter(|_| self.is_creation());
+            let path = if self.is_creation() { self.optional("Path") } else { None };
             self.set_target(path.unwrap_or("/"), name);
             return Ok(());
         }
@@ -151,7 +151,7 @@ impl<'c, 'a> Call<'c, 'a> {
     /// Looks up the target by its name. `path` applies unless the request is about an existing entity.
     fn set_target(&mut self, path: &str, name: &str) {
         let target = self.transaction.get(self.kind.identity_name(self.account, name));
-        let existing = target.filter(|_| !self.is_creation()).map(Entity::of);
+        let existing = if self.is_creation() { None } else { target.map(Entity::of) };
         let (path, name) = existing.map_or((path, name), |entity| (entity.path, entity.name));
         (self.arn, self.name) = (self.arn_for(path, name), name.to_owned());
         self.target = target.cloned();
@@ -248,13 +248,17 @@ impl<'c, 'a> Call<'c, 'a> {
         if takes("PolicyArn") && self.kind != EntityKind::Policy {
             add("iam:PolicyARN".to_owned(), &self.policy_arn_as_stored(self.text("PolicyArn")));
         }
-        let boundary = self.optional("PermissionsBoundary").filter(|_| takes("PermissionsBoundary"));
+        let boundary = if takes("PermissionsBoundary") { self.optional("PermissionsBoundary") } else { None };
         if let Some(arn) = boundary.or_else(|| target?.iam_settings()?.boundary_arn.as_deref()) {
             add("iam:PermissionsBoundary".to_owned(), &self.policy_arn_as_stored(arn));
         }
 
-        let removed = parameters::tag_keys(&self.request.form).filter(|_| takes("TagKeys"));
-        let keys: Vec<_> = tags.keys().chain(removed).map(|key| key.clone().into()).collect();
+        let mut keys: Vec<_> = tags.keys().map(|key| key.clone().into()).collect();
+        if takes("TagKeys") {
+            for key in parameters::tag_keys(&self.request.form) {
+                keys.push(key.clone().into());
+            }
+        }
         if !keys.is_empty() {
             conditions.insert("aws:tagkeys".to_owned(), ConditionValues::Many(keys));
         }

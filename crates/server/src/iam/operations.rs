@@ -30,8 +30,10 @@ impl Operation {
 
     /// Returns the operation that a request's `Action` and `Version` name.
     pub(crate) fn of_form(form: &Form) -> Option<&'static Self> {
-        let is_known_version = form.get("Version").is_none_or(|version| version == API_VERSION);
-        let name = form.get("Action").filter(|_| is_known_version)?;
+        if form.get("Version").is_some_and(|version| version != API_VERSION) {
+            return None;
+        }
+        let name = form.get("Action")?;
         Self::ALL.iter().find(|operation| operation.name == name)
     }
 

@@ -63,9 +63,12 @@ fn describe(arn: &str, policy: &ManagedPolicy, usage: Usage) -> Members {
 fn describe_fully(call: &Call<'_, '_>, policy: &ManagedPolicy) -> Members {
     let mut members = describe(&call.arn, policy, usages(call).remove(&*call.arn).unwrap_or_default());
     members.extend(policy.description.iter().map(|text| ("Description", MemberValue::text(text))));
-    // Unlike CreatePolicy, GetPolicy returns the list even if it is empty.
-    let no_tags = (call.request.name() == "GetPolicy").then(|| ("Tags", MemberValue::List(Vec::new())));
-    members.extend(tags_member(&policy.tags).or(no_tags));
+    match tags_member(&policy.tags) {
+        Some(tags) => members.push(tags),
+        // Unlike CreatePolicy, GetPolicy returns the list even if it is empty.
+        None if call.request.name() == "GetPolicy" => members.push(("Tags", MemberValue::List(Vec::new()))),
+        None => {}
+    }
     vec![("Policy", MemberValue::Group(members))]
 }
 

@@ -292,7 +292,7 @@ fn add_channels(families: &mut Families, status: &NodeStatus, node_labels: [(&st
             "Age in seconds of the oldest replication message that is not yet delivered to the Region in the `to` \
              label, as observed by the current leader. The value is 0 if no message is waiting.",
         );
-        let oldest = channel.oldest_ms.filter(|_| channel.waiting > 0);
-        families.gauge(name_and_help, &labels, oldest.unwrap_or(0) as f64 / 1000.0);
+        let oldest_ms = if channel.waiting > 0 { channel.oldest_ms.unwrap_or(0) } else { 0 };
+        families.gauge(name_and_help, &labels, oldest_ms as f64 / 1000.0);
     }
 }

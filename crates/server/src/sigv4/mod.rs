@@ -353,12 +353,14 @@ fn check_validity_period(
         None => skew,
         Some(text) => {
             let is_short_decimal = text.len() <= 6 && text.bytes().all(|byte| byte.is_ascii_digit());
-            let seconds = text.parse().ok().filter(|_| is_short_decimal);
-            seconds.filter(|seconds| (1..=EXPIRES_MAX).contains(seconds)).ok_or_else(|| {
-                incomplete_signature(format!(
-                    "X-Amz-Expires must be a number of seconds from 1 to {EXPIRES_MAX}, got '{text}'."
-                ))
-            })?
+            match text.parse::<u64>() {
+                Ok(seconds) if is_short_decimal && (1..=EXPIRES_MAX).contains(&seconds) => seconds,
+                _ => {
+                    return Err(incomplete_signature(format!(
+                        "X-Amz-Expires must be a number of seconds from 1 to {EXPIRES_MAX}, got '{text}'."
+                    )));
+                }
+            }
         }
     };
 

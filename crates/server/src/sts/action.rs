@@ -42,7 +42,10 @@ impl StsAction {
     /// Returns the action that a request's `Action` and `Version` name.
     pub(crate) fn of_form(form: &Form) -> Option<Self> {
         let version = form.get("Version").map_or("", String::as_str);
-        let name = form.get("Action").filter(|_| matches!(version, "" | API_VERSION))?;
+        if !matches!(version, "" | API_VERSION) {
+            return None;
+        }
+        let name = form.get("Action")?;
         Self::ALL.iter().copied().find(|action| action.name() == name)
     }
 

@@ -69,8 +69,11 @@ impl WebIdentity {
             ));
         };
         let provider = issuer.trim_prefix("https://");
-        let names = COMMON_CLAIMS.split(' ').chain(GITHUB_CLAIMS.split(' ').filter(|_| provider == GITHUB));
-        let mut values: BTreeMap<_, _> = names.map(|name| (name, texts(&token[name]))).collect();
+        let mut names = Vec::from_iter(COMMON_CLAIMS.split(' '));
+        if provider == GITHUB {
+            names.extend(GITHUB_CLAIMS.split(' '));
+        }
+        let mut values: BTreeMap<_, _> = names.into_iter().map(|name| (name, texts(&token[name]))).collect();
         // The authorized party takes the place of the audience, which then remains as `oaud`.
         values.insert("aud", texts(token.get("azp").unwrap_or(&token["aud"])));
         values.insert("oaud", texts(&token["aud"]));

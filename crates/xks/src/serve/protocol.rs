@@ -270,8 +270,12 @@ fn empty_response(result: Result<(), Rejection>) -> Result<Json, Rejection> {
 
 fn metadata_response(key: &KeyMetadata) -> Json {
     let mut usage = Vec::new();
-    usage.extend(key.can_encrypt.then(|| SecretText::borrowed("ENCRYPT")));
-    usage.extend(key.can_decrypt.then(|| SecretText::borrowed("DECRYPT")));
+    if key.can_encrypt {
+        usage.push(SecretText::borrowed("ENCRYPT"));
+    }
+    if key.can_decrypt {
+        usage.push(SecretText::borrowed("DECRYPT"));
+    }
     let response = XksResponse {
         key_spec: Some(SecretText::borrowed("AES_256")),
         key_usage: Some(usage),

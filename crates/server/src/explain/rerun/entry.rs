@@ -35,7 +35,7 @@ impl NamedEntry {
         Self {
             index: entry.index,
             request_id: request_id_of(entry),
-            delivered_key: changed_key.filter(|_| is_delivery).map(|key| key.id),
+            delivered_key: if is_delivery { changed_key.map(|key| key.id) } else { None },
             effect: effect.unwrap_or_else(|| format!("log entry {} ({}) was applied", entry.index, entry.command)),
         }
     }
