@@ -179,7 +179,7 @@ impl Group {
         store.history_was_trimmed_early().then(|| store.history_begins())
     }
 
-    /// Returns the size of the records in this node's Raft log.
+    /// Returns the size of the frames in this node's Raft log.
     pub fn log_bytes(&self) -> u64 {
         self.inner.store.log_bytes_from(0)
     }

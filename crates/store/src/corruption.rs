@@ -48,12 +48,12 @@ pub const CORRUPTIBLE_FILES: [&str; 5] = ["journal", "mark", "rows", "snapshot",
 /// Corrupts a file of a closed store.
 ///
 /// `name` is a path relative to the store's directory, or one of these aliases: `journal` (the newest log segment),
-/// `rows` (the oldest log segment), `mark` (the count of acknowledged log records), `snapshot` (the newest snapshot) or
+/// `rows` (the oldest log segment), `mark` (the count of acknowledged log frames), `snapshot` (the newest snapshot) or
 /// `history` (the newest history segment). A *segment* is one of the files into which the log and the history are
 /// split.
 ///
-/// The bytes are chosen at random among those that were written. A flip never hits the log's last record, and a tear of
-/// the log affects only that record.
+/// The bytes are chosen at random among those that were written. A flip never hits the log's last frame, and a tear of
+/// the log affects only that frame.
 pub fn corrupt_file(
     dir: &Path,
     name: &str,
@@ -145,9 +145,9 @@ fn tear(path: &Path, file_name: &str, bytes: &[u8], entropy: &dyn Entropy) -> io
         return Ok(None);
     };
     let end = last as u64 + 1;
-    // In the log, only the last record can be torn. For other files, `last_record` is the file's length.
-    let last_record = journal::last_record_offset(file_name, bytes) as u64;
-    let tearable_bytes = if last_record < end { end - last_record } else { end };
+    // In the log, only the last frame can be torn. For other files, `last_frame` is the file's length.
+    let last_frame = journal::last_frame_offset(file_name, bytes) as u64;
+    let tearable_bytes = if last_frame < end { end - last_frame } else { end };
     let lost_bytes = 1 + random_below(tearable_bytes.min(TEAR_BYTES_MAX), entropy);
     let handle = File::options().write(true).open(path)?;
     // A file that ends in zeros is preallocated, so it keeps its length.
@@ -219,7 +219,7 @@ mod tests {
         drop(open().unwrap());
         let corrupted = corrupt("mark", FileCorruption::Tear).unwrap();
         assert!(corrupted.bytes >= 1);
-        // The mark file holds two copies of its record, and the tear invalidates one. The store either uses the other
+        // The mark file holds two copies of its frame, and the tear invalidates one. The store either uses the other
         // copy, or reports that the mark is corrupt.
         match open() {
             Ok(store) => assert_eq!(store.meta("name").unwrap().unwrap(), [7; 1000]),

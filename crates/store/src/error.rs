@@ -1,4 +1,4 @@
-//! The errors that stop a store or prevent it from opening. Each message names the file and any affected record, and
+//! The errors that stop a store or prevent it from opening. Each message names the file and any affected frame, and
 //! advises the operator what to do.
 
 use std::fmt::Display;
@@ -22,7 +22,7 @@ pub enum StoreError {
     Corrupt {
         /// The file's path.
         file: String,
-        /// The affected record in the file.
+        /// The affected frame in the file.
         row: String,
         /// A description of the problem.
         what: String,
@@ -89,7 +89,7 @@ pub enum StoreError {
         /// The store's directory.
         dir: String,
     },
-    /// A record has a format version that this version of Keyrum does not support.
+    /// A frame has a format version that this version of Keyrum does not support.
     #[error(
         "{file}: {row}: written in format {found}, but this version of Keyrum reads format {supported}; run the \
          version that wrote it, or a newer one"
@@ -97,9 +97,9 @@ pub enum StoreError {
     UnsupportedFormat {
         /// The file's path.
         file: String,
-        /// The affected record in the file.
+        /// The affected frame in the file.
         row: String,
-        /// The record's format version.
+        /// The frame's format version.
         found: u8,
         /// The format version that this version of Keyrum reads and writes.
         supported: u8,

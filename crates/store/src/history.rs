@@ -1,6 +1,6 @@
 //! Stores the event history: the events that each applied log entry produced, as one *row* per log index.
 //!
-//! The history is a *journal*: a sequence of numbered records, each with a batch of rows, in append-only *segment*
+//! The history is a *journal*: a sequence of numbered frames, each with a batch of rows, in append-only *segment*
 //! files. It is synced lazily: every 256 KiB, before the log is purged, and before a snapshot is registered. The
 //! store's metadata records how much of it has been synced. Recovery discards the rest, and the node regenerates
 //! identical events by replaying the Raft log, so a crash loses no history.
@@ -27,12 +27,12 @@ use keyrum_types::LogIndex;
 
 use self::coverage::Coverage;
 use crate::budget::{Budget, Retention, first_index_to_keep};
+use crate::journal::frame::Metadata;
 use crate::journal::locator::RowLocator;
-use crate::journal::record::Metadata;
 use crate::row::LogRow;
 
-/// The size of the buffered rows at which they are worth a record of their own.
-const RECORD_BYTES: usize = 16 << 10;
+/// The size of the buffered rows at which they are worth a frame of their own.
+const FRAME_BYTES: usize = 16 << 10;
 /// The size of the buffered rows at which the writer is woken. This matters only when no log appends wake it.
 const WAKE_BYTES: usize = 256 << 10;
 
@@ -82,7 +82,7 @@ impl RecentHistory {
 
     /// Returns whether enough rows are buffered to write them without a flush.
     pub(crate) fn is_write_due(&self) -> bool {
-        self.unclaimed_bytes >= RECORD_BYTES
+        self.unclaimed_bytes >= FRAME_BYTES
     }
 
     /// Returns a copy of the buffered rows, which the caller must write.
@@ -121,10 +121,9 @@ impl RecentHistory {
     pub(crate) fn update_metadata(&self, metadata: &mut Metadata, newest_segment: u64) {
         let first_kept_index = self.coverage.floor();
         let oldest_needed_segment = self.locator.trim_before(first_kept_index);
-        // A segment is identified by its first record number. The metadata must not refer to a segment that was started
+        // A segment is identified by its first frame number. The metadata must not refer to a segment that was started
         // after the last sync.
-        metadata.history_first_record =
-            oldest_needed_segment.unwrap_or(newest_segment).min(metadata.history_next_record);
+        metadata.history_first_frame = oldest_needed_segment.unwrap_or(newest_segment).min(metadata.history_next_frame);
         self.coverage.save(metadata);
     }
 }

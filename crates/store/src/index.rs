@@ -16,7 +16,7 @@
 //! three errors in sled.
 //!
 //! sled holds only data that can be rebuilt. sled 0.34 writes all data twice and does not sync automatically. After a
-//! power loss, it silently drops everything from the first unreadable record onwards. With about 500 KB written between
+//! power loss, it silently drops everything from the first unreadable item onwards. With about 500 KB written between
 //! two syncs, one torn write could destroy the whole database, including synced data.
 
 mod files;

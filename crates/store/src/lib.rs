@@ -1,12 +1,12 @@
 //! Stores a node's Raft log, vote, event history, snapshots and small named values on disk.
 //!
 //! This crate stores opaque bytes, and knows nothing about KMS keys or Raft's rules. A *row* is one entry of the log or
-//! the history, and a *record* is one write to disk, which may hold many rows. The crate's README lists the files. The
+//! the history, and a *frame* is one write to disk, which may hold many rows. The crate's README lists the files. The
 //! crate guarantees the following:
 //!
 //! - **An acknowledged write has been synced.** An append's callback runs only after its rows have been synced to the
 //!   log. A method that is documented as durable returns only after its sync.
-//! - **Data is never lost silently.** Every record has a format version, a number and a checksum. Recovery
+//! - **Data is never lost silently.** Every frame has a format version, a number and a checksum. Recovery
 //!   distinguishes an interrupted final write from corruption, and fails to open a store in which it finds corruption.
 //!   Only damage to the history, on which Raft does not depend, becomes a gap that the store reports.
 //! - **Nothing is acknowledged into a deleted log.** The store fails once another program has deleted, moved or

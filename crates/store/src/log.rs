@@ -1,16 +1,16 @@
 //! Writes the Raft log, which holds all acknowledged log entries (*rows*) and the store's metadata.
 //!
-//! The log is a *journal*: a sequence of numbered records in append-only *segment* files. A separate *mark* file stores
-//! how many records have been acknowledged.
+//! The log is a *journal*: a sequence of numbered frames in append-only *segment* files. A separate *mark* file stores
+//! how many frames have been acknowledged.
 //!
-//! The named segments get one record at a time, so a crash can leave only the last record incomplete. Every segment
+//! The named segments get one frame at a time, so a crash can leave only the last frame incomplete. Every segment
 //! starts with a full copy of the metadata, so it does not depend on earlier segments, and the store can purge the log
 //! by deleting whole segments.
 //!
-//! A new segment needs two more syncs: its first record must be durable before it gets its name, and then the name must
-//! be. Each runs beside the sync of a record, so that no append waits longer than usual:
+//! A new segment needs two more syncs: its first frame must be durable before it gets its name, and then the name must
+//! be. Each runs beside the sync of a frame, so that no append waits longer than usual:
 //!
-//! | Record | Synced beside it |
+//! | Frame | Synced beside it |
 //! |---|---|
 //! | The one that fills a segment | The next segment under a temporary name, with only the metadata |
 //! | The next one, in the renamed segment | The directory |
@@ -28,7 +28,7 @@ use keyrum_types::{Mechanism, Switches};
 use crate::StoreError;
 use crate::disk::StoreDir;
 use crate::error::IoContext;
-use crate::journal::record::{Metadata, NewRecord};
+use crate::journal::frame::{Metadata, NewFrame};
 use crate::journal::{Journal, LOG};
 use crate::open_file::OpenFiles;
 use crate::row::LogRow;
@@ -37,11 +37,12 @@ use mark::MarkFile;
 /// The writable state of the Raft log.
 pub(crate) struct Log {
     pub(crate) journal: Journal,
-    /// The segment for the next record, if `journal` is full. It is durable, but recovery ignores it until it is renamed.
+    /// The segment for the next frame, if `journal` is full. It is durable, but recovery ignores it until it is
+    /// renamed.
     next_segment: Option<Journal>,
     /// The mark file, or `None` while the directory is being migrated from an older format.
     pub(crate) mark: Option<MarkFile>,
-    /// The metadata that the next record with metadata will contain. Its `last` field is always the log's current end.
+    /// The metadata that the next frame with metadata will contain. Its `last` field is always the log's current end.
     pub(crate) metadata: Metadata,
     /// The size from which a segment is full.
     file_bytes_max: u64,
@@ -53,7 +54,7 @@ impl Log {
         Self { journal, next_segment: None, mark, metadata, file_bytes_max, switches: Switches::NONE }
     }
 
-    /// Appends a record with `rows`, durable on return. The record includes the metadata if `with_metadata` is set, or
+    /// Appends a frame with `rows`, durable on return. The frame includes the metadata if `with_metadata` is set, or
     /// if the log is empty. `committed` and `last_id` are the Raft log IDs of the last committed entry and of the
     /// last row.
     pub(crate) fn write(
@@ -64,7 +65,7 @@ impl Log {
         last_id: Option<&[u8]>,
         rows: &[LogRow],
     ) -> Result<(), StoreError> {
-        // Recovery or another program may have removed the temporary file. The full segment then takes one more record.
+        // Recovery or another program may have removed the temporary file. The full segment then takes one more frame.
         let next_segment = self.next_segment.take().filter(Journal::is_unfinished_file_intact);
         let starts_segment = next_segment.is_some();
         if let Some(segment) = next_segment {
@@ -73,8 +74,8 @@ impl Log {
         }
 
         let with_metadata = with_metadata || self.journal.bytes() == 0;
-        let record = NewRecord { metadata: with_metadata.then_some(&self.metadata), committed, last_id, rows };
-        self.journal.write(&record, self.file_bytes_max)?;
+        let frame = NewFrame { metadata: with_metadata.then_some(&self.metadata), committed, last_id, rows };
+        self.journal.write(&frame, self.file_bytes_max)?;
         if let Some(row) = rows.last() {
             self.metadata.last = Some((row.index, last_id.unwrap_or_default().to_vec()));
         }
@@ -93,34 +94,34 @@ impl Log {
         }
     }
 
-    /// Creates the segment that follows the last record, under a temporary name and without syncing it.
+    /// Creates the segment that follows the last frame, under a temporary name and without syncing it.
     fn create_next_segment(&self, dir: &dyn StoreDir, committed: Option<&[u8]>) -> Result<Journal, StoreError> {
-        let (locator, first_record) = (self.journal.locator.clone(), self.journal.next);
-        let mut segment = Journal::create_segment(dir, locator, first_record, first_record, &[])?;
-        let record = NewRecord { metadata: Some(&self.metadata), committed, last_id: None, rows: &[] };
-        segment.write(&record, self.file_bytes_max)?;
+        let (locator, first_frame) = (self.journal.locator.clone(), self.journal.next);
+        let mut segment = Journal::create_segment(dir, locator, first_frame, first_frame, &[])?;
+        let frame = NewFrame { metadata: Some(&self.metadata), committed, last_id: None, rows: &[] };
+        segment.write(&frame, self.file_bytes_max)?;
         Ok(segment)
     }
 
-    /// Syncs the last record, the next segment if there is one, and the current segment's name if that is new, all at
+    /// Syncs the last frame, the next segment if there is one, and the current segment's name if that is new, all at
     /// the same time.
     fn sync_across_segments(&self, dir: &dyn StoreDir, is_name_new: bool) -> Result<(), StoreError> {
-        let sync_record = || {
+        let sync_frame = || {
             if is_name_new { self.journal.sync_during(dir, || sync_dir(dir, LOG)) } else { self.journal.sync() }
         };
         match &self.next_segment {
-            Some(segment) => segment.sync_during(dir, sync_record),
-            None => sync_record(),
+            Some(segment) => segment.sync_during(dir, sync_frame),
+            None => sync_frame(),
         }
     }
 
-    /// Writes and syncs zeros where the next record belongs.
+    /// Writes and syncs zeros where the next frame belongs.
     pub(crate) fn probe(&mut self) -> Result<(), StoreError> {
         self.next_segment.as_mut().unwrap_or(&mut self.journal).probe()
     }
 
-    /// Records in the mark that all records so far must exist. After that, recovery cannot mistake a corrupt last
-    /// record for an interrupted write, or a truncated segment for a complete one.
+    /// Records in the mark that all frames so far must exist. After that, recovery cannot mistake a corrupt last
+    /// frame for an interrupted write, or a truncated segment for a complete one.
     pub(crate) fn update_mark(&mut self) -> Result<(), StoreError> {
         match &mut self.mark {
             Some(mark) => mark.write(self.journal.next),

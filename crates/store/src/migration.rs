@@ -26,8 +26,8 @@ use crate::error::IoContext;
 use crate::history::RecentHistory;
 use crate::history::coverage::Coverage;
 use crate::history::files::HistoryFiles;
+use crate::journal::frame::{Cursor, IndexAndId, Metadata, PAGE_BYTES};
 use crate::journal::locator::RowLocator;
-use crate::journal::record::{Cursor, IndexAndId, Metadata, PAGE_BYTES};
 use crate::journal::{HISTORY, Journal, LOG};
 use crate::log::{Log, mark, sync_dir};
 use crate::mutex::lock;
@@ -36,7 +36,7 @@ use crate::row::LogRow;
 
 /// The name of format 2's journal file. It is unrelated to the type `Journal`, which writes the files of format 3.
 const OLD_JOURNAL_FILE: &str = "journal";
-/// The size of a record's header in that file: checksum, length, the mark's sequence number and the record's number.
+/// The size of a frame's header in that file: checksum, length, the mark's sequence number and the frame's number.
 const JOURNAL_HEADER_BYTES: usize = 24;
 /// The format version of the database's rows.
 const ROW_FORMAT: u8 = 1;
@@ -166,7 +166,7 @@ fn read_old_journal(dir: &dyn StoreDir) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Rewrites the log and the history in format 3, and returns the number of log records. The caller commits the
+/// Rewrites the log and the history in format 3, and returns the number of log frames. The caller commits the
 /// migration by writing that number to a new mark.
 pub(crate) fn migrate(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<u64, StoreError> {
     let remove_output = || {
@@ -183,7 +183,7 @@ pub(crate) fn migrate(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64)
     })
 }
 
-/// Copies the history, the database's log rows and the journal file to format 3. Returns the number of log records.
+/// Copies the history, the database's log rows and the journal file to format 3. Returns the number of log frames.
 fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<u64, StoreError> {
     // Read the old metadata. The mark's first byte is the format version, which is skipped.
     let old_mark = OldMark::read(&mut Cursor(&mark_body[1..]))
@@ -210,8 +210,8 @@ fn rewrite(dir: &dyn StoreDir, mark_body: &[u8], file_bytes_max: u64) -> Result<
     // Create an empty log and history in format 3, and copy the rows to them.
     let create_journal = |subdir| {
         let locator = Arc::new(RowLocator::new(subdir));
-        let first_record = 0;
-        let journal = Journal::create_segment(dir, locator, first_record, first_record, &[])?;
+        let first_frame = 0;
+        let journal = Journal::create_segment(dir, locator, first_frame, first_frame, &[])?;
         journal.publish(dir).map(|()| journal)
     };
     let mut log = Log::new(create_journal(LOG)?, None, metadata, file_bytes_max);
@@ -239,9 +239,9 @@ fn copy_old_journal(dir: &dyn StoreDir, mark_sequence: u64, log: &mut Log) -> Re
     }
 
     let mut offset = 0;
-    let mut next_record = 0;
-    while let Some((number, body)) = bytes.get(offset..).and_then(|rest| parse_old_journal_record(rest, mark_sequence))
-        && number == next_record
+    let mut next_frame = 0;
+    while let Some((number, body)) = bytes.get(offset..).and_then(|rest| parse_old_journal_frame(rest, mark_sequence))
+        && number == next_frame
     {
         let rest = &mut Cursor(body);
         let committed = rest.optional();
@@ -261,21 +261,21 @@ fn copy_old_journal(dir: &dyn StoreDir, mark_sequence: u64, log: &mut Log) -> Re
         }
 
         offset += (JOURNAL_HEADER_BYTES + body.len()).next_multiple_of(PAGE_BYTES);
-        next_record += 1;
+        next_frame += 1;
     }
 
-    // Nothing was written after a record until that record was durable, so a later intact record proves corruption.
+    // Nothing was written after a frame until that frame was durable, so a later intact frame proves corruption.
     let mut later = (offset..bytes.len()).step_by(PAGE_BYTES);
-    if later.any(|page| parse_old_journal_record(&bytes[page..], mark_sequence).is_some()) {
-        corrupt(format!("record {next_record}"), "checksum mismatch in a record that is not the last one")
+    if later.any(|page| parse_old_journal_frame(&bytes[page..], mark_sequence).is_some()) {
+        corrupt(format!("record {next_frame}"), "checksum mismatch in a record that is not the last one")
     } else {
         Ok(())
     }
 }
 
-/// Returns the number and body of the journal record at the start of `bytes`, if the record is intact and has the
+/// Returns the number and body of the journal frame at the start of `bytes`, if the frame is intact and has the
 /// mark's sequence number.
-fn parse_old_journal_record(bytes: &[u8], mark_sequence: u64) -> Option<(u64, &[u8])> {
+fn parse_old_journal_frame(bytes: &[u8], mark_sequence: u64) -> Option<(u64, &[u8])> {
     let rest = &mut Cursor(bytes);
     let (crc, length) = (rest.u32()?, usize::try_from(rest.u32()?).ok()?);
     let (sequence, number) = (rest.u64()?, rest.u64()?);

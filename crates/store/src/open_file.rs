@@ -39,7 +39,7 @@ pub(crate) fn require_unchanged(
     }
 }
 
-/// The log's open files, as of its last acknowledged record.
+/// The log's open files, as of its last acknowledged frame.
 #[derive(Clone)]
 pub(crate) struct OpenFiles {
     /// The newest segment.

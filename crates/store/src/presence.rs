@@ -2,8 +2,8 @@
 //!
 //! Writes and syncs of an open file succeed even if the file has lost its name, but no restart would find them. So after
 //! each sync, and before it acknowledges anything, the log checks that its path still leads to the file that it wrote.
-//! It also reads back the header of the previous record, because `cp` overwrites a file without changing its identity.
-//! Votes are log records, so this covers them too. Trade-off: each sync costs two more system calls.
+//! It also reads back the header of the previous frame, because `cp` overwrites a file without changing its identity.
+//! Votes are log frames, so this covers them too. Trade-off: each sync costs two more system calls.
 //!
 //! The other files that a restart needs are not written for each append, and an idle store writes nothing. Its owner
 //! therefore calls [`Store::check_files`] periodically.
@@ -18,9 +18,9 @@ use crate::store::shared::Shared;
 use crate::{Store, StoreError, snapshot};
 
 impl Shared {
-    /// Confirms that a restart would find the record that has just been synced to `segment`.
-    pub(crate) fn confirm_record(&self, segment: OpenFile) -> Result<(), StoreError> {
-        // The record is useless without the previous one, even if it has started a new segment.
+    /// Confirms that a restart would find the frame that has just been synced to `segment`.
+    pub(crate) fn confirm_frame(&self, segment: OpenFile) -> Result<(), StoreError> {
+        // The frame is useless without the previous one, even if it has started a new segment.
         let previous = lock(&self.open_files).segment.clone();
         previous.check(&self.name)?;
         if segment.name != previous.name {
@@ -44,11 +44,11 @@ impl Shared {
         }
 
         let dir = self.dir()?;
-        for first_record in self.log.segments() {
-            let name = journal::path(LOG, first_record);
+        for first_frame in self.log.segments() {
+            let name = journal::path(LOG, first_frame);
             // The names have a fixed width. The writer checks a later segment itself.
             if name < segment.name {
-                let is_lost = |exists: bool| !exists && self.log.segments().contains(&first_record);
+                let is_lost = |exists: bool| !exists && self.log.segments().contains(&first_frame);
                 let change = dir.exists(&name).map(|exists| is_lost(exists).then_some(FileChange::Deleted));
                 require_unchanged(change, &self.name, &name)?;
             }

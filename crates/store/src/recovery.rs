@@ -1,13 +1,13 @@
 //! Recovers a store at startup, and verifies that everything that was acknowledged is still there.
 //!
-//! The Raft log and the event history are *journals*: sequences of numbered records in *segment* files. A record holds
+//! The Raft log and the event history are *journals*: sequences of numbered frames in *segment* files. A frame holds
 //! *rows*, one per log index. *Patches* are extra files that fill gaps in the history, and the *floor* is the log index
 //! below which the history was trimmed.
 //!
-//! The log's named segments get one record at a time, so a crash can leave only the last record incomplete. That record
-//! was never acknowledged, so recovery keeps it if it is intact, and otherwise removes it. An invalid record is corruption
-//! if there is evidence that it was acknowledged: a later record, a later segment, or the count in the `mark` file.
-//! Recovery then fails, because a node that has lost a vote or a log entry must not rejoin its Raft group.
+//! The log's named segments get one frame at a time, so a crash can leave only the last frame incomplete. That frame
+//! was never acknowledged, so recovery keeps it if it is intact, and otherwise removes it. An invalid frame is
+//! corruption if there is evidence that it was acknowledged: a later frame, a later segment, or the count in the `mark`
+//! file. Recovery then fails, because a node that has lost a vote or a log entry must not rejoin its Raft group.
 //!
 //! Damage to the history only leaves a gap: see the `history::recovery` module.
 //!
@@ -27,8 +27,8 @@ use crate::history::patch::{self, Patch};
 use crate::history::reclaim::{MARKER_PREFIX, TrimMarker};
 use crate::history::recovery::RecoveredHistory;
 use crate::history::{self, RecentHistory};
+use crate::journal::frame::{Frame, Metadata};
 use crate::journal::locator::RowLocator;
-use crate::journal::record::{Metadata, Record};
 use crate::journal::{self, HISTORY, Journal, LOG, SegmentReader};
 use crate::log::mark::{MarkContents, MarkFile};
 use crate::log::{Log, mark, sync_dir};
@@ -52,8 +52,8 @@ pub(crate) struct Recovered {
 /// Migrates the directory if necessary, verifies the log, the history and the newest snapshot, and deletes unneeded
 /// files. Creates an empty store in a new directory.
 pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recovered, StoreError> {
-    let acknowledged_records = match mark::read(dir)? {
-        MarkContents::Acknowledged(acknowledged_records) => acknowledged_records,
+    let acknowledged_frames = match mark::read(dir)? {
+        MarkContents::Acknowledged(acknowledged_frames) => acknowledged_frames,
         MarkContents::OlderFormat(body) => migration::migrate(dir, &body, file_bytes_max)?,
         MarkContents::Missing => {
             check_empty(dir)?;
@@ -62,16 +62,16 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
     };
 
     // Rewrite the mark, because it may be only in the page cache. This also commits a migration.
-    let mark = MarkFile::create(dir, acknowledged_records)?;
+    let mark = MarkFile::create(dir, acknowledged_frames)?;
     // Remove the files of an older format, and any that an older release created before it rejected this directory.
     migration::remove(dir)?;
 
     // Read and verify the log, the history and the newest snapshot.
-    let is_new = acknowledged_records == 0 && journal::list_segments(dir, LOG)?.is_empty();
+    let is_new = acknowledged_frames == 0 && journal::list_segments(dir, LOG)?.is_empty();
     let (mut log, committed) = if is_new {
         (new_log(dir, mark, file_bytes_max)?, None)
     } else {
-        read_log(dir, mark, acknowledged_records, file_bytes_max)?
+        read_log(dir, mark, acknowledged_frames, file_bytes_max)?
     };
     let mut coverage = Coverage::load(&log.metadata, Patch::list(dir)?);
     // A marker exists if history files were deleted while the store could not write its metadata.
@@ -99,9 +99,9 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
     // Delete the files that were purged, trimmed or left unfinished.
     let oldest_log_segment = log.forget_purged();
     remove_unneeded_files(dir, LOG, oldest_log_segment, log.journal.first, LogIndex::MAX)?;
-    remove_unneeded_files(dir, HISTORY, log.metadata.history_first_record, history_journal.first, coverage.floor())?;
+    remove_unneeded_files(dir, HISTORY, log.metadata.history_first_frame, history_journal.first, coverage.floor())?;
     if is_history_damaged {
-        // The numbers of the lost records will be used again, so their segments must not reappear.
+        // The numbers of the lost frames will be used again, so their segments must not reappear.
         sync_dir(dir, HISTORY)?;
     }
 
@@ -119,22 +119,22 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
 
 /// Copies a marker's values to the metadata and the coverage, in memory only.
 fn apply_trim_marker(marker: TrimMarker, metadata: &mut Metadata, coverage: &mut Coverage) {
-    metadata.history_first_record =
-        marker.first_segment.min(metadata.history_next_record).max(metadata.history_first_record);
+    metadata.history_first_frame =
+        marker.first_segment.min(metadata.history_next_frame).max(metadata.history_first_frame);
     coverage.trim_before(marker.floor);
     coverage.save(metadata);
 }
 
 /// Creates an empty log.
 fn new_log(dir: &dyn StoreDir, mark: MarkFile, file_bytes_max: u64) -> Result<Log, StoreError> {
-    let (locator, first_record) = (Arc::new(RowLocator::new(LOG)), 0);
-    let journal = Journal::create_segment(dir, locator, first_record, first_record, &[])?;
+    let (locator, first_frame) = (Arc::new(RowLocator::new(LOG)), 0);
+    let journal = Journal::create_segment(dir, locator, first_frame, first_frame, &[])?;
     let mut log = Log::new(journal, Some(mark), Metadata::default(), file_bytes_max);
     write_metadata(dir, &mut log, None)?;
     Ok(log)
 }
 
-/// Appends a record that has the log's metadata and the last committed log ID, if any, but no rows.
+/// Appends a frame that has the log's metadata and the last committed log ID, if any, but no rows.
 fn write_metadata(dir: &dyn StoreDir, log: &mut Log, committed: Option<&[u8]>) -> Result<(), StoreError> {
     let (with_metadata, last_id) = (true, None);
     log.write(dir, with_metadata, committed, last_id, &[])
@@ -174,7 +174,7 @@ pub(crate) fn remove_unneeded_files(
     removed.io_context(format_args!("{}/{subdir}", dir.display_path()), "removing old files")
 }
 
-/// The state that results from replaying the log's records in order.
+/// The state that results from replaying the log's frames in order.
 struct Replay {
     locator: RowLocator,
     metadata: Metadata,
@@ -185,10 +185,10 @@ struct Replay {
 }
 
 impl Replay {
-    /// Replays the record at `offset` in a segment. `segment` is the number of that segment's first record, and `file`
-    /// is its path for error messages. Fails unless the record's rows continue the log.
-    fn apply(&mut self, file: &str, segment: u64, record: &Record<'_>, offset: u64) -> Result<(), StoreError> {
-        if let Some(metadata) = &record.metadata {
+    /// Replays the frame at `offset` in a segment. `segment` is the number of that segment's first frame, and `file`
+    /// is its path for error messages. Fails unless the frame's rows continue the log.
+    fn apply(&mut self, file: &str, segment: u64, frame: &Frame<'_>, offset: u64) -> Result<(), StoreError> {
+        if let Some(metadata) = &frame.metadata {
             let last = metadata.last_index();
             // Metadata with an earlier last row records a truncation.
             if last < self.metadata.last_index() {
@@ -198,25 +198,25 @@ impl Replay {
             }
             self.metadata = metadata.clone();
         }
-        if let Some(committed) = record.committed {
+        if let Some(committed) = frame.committed {
             self.committed = Some(committed.to_vec());
         }
 
-        let (Some((begin, _)), Some((end, _))) = (record.rows.first(), record.rows.last()) else {
+        let (Some((begin, _)), Some((end, _))) = (frame.rows.first(), frame.rows.last()) else {
             return Ok(());
         };
         let expected = self.metadata.last_index().map_or(*begin, |last| last + 1);
-        if *begin != expected || end - begin + 1 != record.rows.len() as u64 {
+        if *begin != expected || end - begin + 1 != frame.rows.len() as u64 {
             let what = format!("rows are missing, starting at row {expected}");
             return Err(StoreError::corrupt(file, format!("log row {begin}"), what));
         }
-        self.locator.add(*begin, segment, offset, offset + record.length as u64);
-        self.metadata.last = Some((*end, record.last_id.unwrap_or_default().to_vec()));
+        self.locator.add(*begin, segment, offset, offset + frame.length as u64);
+        self.metadata.last = Some((*end, frame.last_id.unwrap_or_default().to_vec()));
         Ok(())
     }
 }
 
-/// Replays the log, and fails unless it has at least `acknowledged` records and all unpurged rows. Returns the log,
+/// Replays the log, and fails unless it has at least `acknowledged` frames and all unpurged rows. Returns the log,
 /// with an unpublished copy of its newest segment, and the last committed log ID.
 fn read_log(
     dir: &dyn StoreDir,
@@ -227,28 +227,28 @@ fn read_log(
     let mut replay =
         Replay { locator: RowLocator::new(LOG), metadata: Metadata::default(), committed: None, missing_through: None };
     let mut last_segment: Option<SegmentReader> = None;
-    // The last segment before a gap in the record numbers.
+    // The last segment before a gap in the frame numbers.
     let mut before_gap = None;
 
     for segment_start in journal::list_segments(dir, LOG)? {
-        let expected_record = last_segment.as_ref().map_or(0, |last_segment| last_segment.next);
+        let expected_frame = last_segment.as_ref().map_or(0, |last_segment| last_segment.next);
         let mut reader = SegmentReader::open(dir, LOG, segment_start)?;
         let name = reader.name.clone();
-        while let Some((record, offset)) = reader.next_record()? {
-            if record.number == segment_start && segment_start != expected_record {
-                // Earlier records are missing, so restart the replay at this segment. This is normal after a purge, and
+        while let Some((frame, offset)) = reader.next_frame()? {
+            if frame.number == segment_start && segment_start != expected_frame {
+                // Earlier frames are missing, so restart the replay at this segment. This is normal after a purge, and
                 // some purged segments may even reappear after a power loss, because their deletion is not synced.
                 CodeProbe::RecoveryAfterDeletedSegments.hit();
                 replay.locator.clear();
-                replay.missing_through = record.metadata.as_ref().map_or(Some(LogIndex::MAX), Metadata::last_index);
+                replay.missing_through = frame.metadata.as_ref().map_or(Some(LogIndex::MAX), Metadata::last_index);
                 replay.metadata = Metadata::default();
                 before_gap = last_segment.take();
             }
-            replay.apply(&name, segment_start, &record, offset)?;
+            replay.apply(&name, segment_start, &frame, offset)?;
         }
 
-        // A segment gets its name only after its first record is durable, so it must have that record.
-        if reader.next == segment_start || reader.find_later_record().is_some() {
+        // A segment gets its name only after its first frame is durable, so it must have that frame.
+        if reader.next == segment_start || reader.find_later_frame().is_some() {
             return Err(reader.corruption_error());
         }
         last_segment = Some(reader);
@@ -266,9 +266,9 @@ fn read_log(
         return Err(last_segment.corruption_error());
     }
 
-    CodeProbe::RecoveryKeepsUnmarkedRecords.hit_if(|| last_segment.next > acknowledged);
-    // Cut off everything after the last intact record.
-    CodeProbe::RecoveryDropsTornRecord
+    CodeProbe::RecoveryKeepsUnmarkedFrames.hit_if(|| last_segment.next > acknowledged);
+    // Cut off everything after the last intact frame.
+    CodeProbe::RecoveryDropsTornFrame
         .hit_if(|| last_segment.bytes.iter().skip(last_segment.offset).any(|byte| *byte != 0));
     last_segment.bytes.resize(last_segment.offset, 0);
     let locator = Arc::new(replay.locator);

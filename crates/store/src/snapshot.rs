@@ -30,7 +30,7 @@ const TRAILER_TAG: u8 = b'T';
 /// The size of the header's fixed part: the magic bytes, the format version and the metadata's length.
 const HEADER_BYTES: usize = 13;
 /// The size of a chunk's header or of the trailer: a tag, a length or count, and a checksum.
-const FRAME_BYTES: usize = 13;
+const SECTION_HEADER_BYTES: usize = 13;
 
 const CRC_BYTES: usize = 4;
 
@@ -44,8 +44,8 @@ fn temporary_path(index: LogIndex) -> String {
 }
 
 /// Encodes a chunk's header or the trailer. `length_or_count` is the chunk's length or the number of chunks.
-fn frame(tag: u8, length_or_count: u64, crc: u32) -> [u8; FRAME_BYTES] {
-    let mut bytes = [0; FRAME_BYTES];
+fn section_header(tag: u8, length_or_count: u64, crc: u32) -> [u8; SECTION_HEADER_BYTES] {
+    let mut bytes = [0; SECTION_HEADER_BYTES];
     bytes[0] = tag;
     bytes[1..9].copy_from_slice(&length_or_count.to_le_bytes());
     bytes[9..].copy_from_slice(&crc.to_le_bytes());
@@ -132,12 +132,12 @@ pub(crate) fn write_temporary(
     for chunk in chunks {
         // The checksum covers the chunk's number too, so reordered chunks are detected.
         let crc = crc32c::crc32c_append(crc32c::crc32c(&count.to_le_bytes()), &chunk);
-        put(&frame(CHUNK_TAG, chunk.len() as u64, crc))?;
+        put(&section_header(CHUNK_TAG, chunk.len() as u64, crc))?;
         put(&chunk)?;
         count += 1;
     }
 
-    put(&frame(TRAILER_TAG, count, crc32c::crc32c(&count.to_le_bytes())))?;
+    put(&section_header(TRAILER_TAG, count, crc32c::crc32c(&count.to_le_bytes())))?;
     file.sync()
 }
 
@@ -221,13 +221,14 @@ impl SnapshotReader {
         }
 
         let location = format!("chunk {}", self.chunks_read);
-        let frame = self.read_exact(FRAME_BYTES as u64, &location)?;
-        let length_or_count = u64::from_le_bytes(frame[1..9].try_into().expect("the slice has exactly 8 bytes"));
-        match frame[0] {
+        let section_header = self.read_exact(SECTION_HEADER_BYTES as u64, &location)?;
+        let length_or_count =
+            u64::from_le_bytes(section_header[1..9].try_into().expect("the slice has exactly 8 bytes"));
+        match section_header[0] {
             CHUNK_TAG => {
                 let bytes = self.read_exact(length_or_count, &location)?;
                 let crc = crc32c::crc32c_append(crc32c::crc32c(&self.chunks_read.to_le_bytes()), &bytes);
-                if crc.to_le_bytes() != frame[9..] {
+                if crc.to_le_bytes() != section_header[9..] {
                     return Err(self.corruption_error(&location, "checksum mismatch"));
                 }
                 self.chunks_read += 1;
@@ -235,7 +236,7 @@ impl SnapshotReader {
             }
             TRAILER_TAG => {
                 let crc = crc32c::crc32c(&length_or_count.to_le_bytes());
-                if length_or_count != self.chunks_read || crc.to_le_bytes() != frame[9..] {
+                if length_or_count != self.chunks_read || crc.to_le_bytes() != section_header[9..] {
                     return Err(self.corruption_error("trailer", "chunks are missing or the trailer is corrupt"));
                 }
                 if self.offset != self.length {

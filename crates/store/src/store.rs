@@ -1,7 +1,7 @@
 //! The public API of the store for the log, the vote, snapshots and named values. `history::api` has the methods for
 //! the event history.
 //!
-//! A *row* is one log entry, and a *record* is one write to disk. The log is split into *segment* files. *Purging*
+//! A *row* is one log entry, and a *frame* is one write to disk. The log is split into *segment* files. *Purging*
 //! removes the oldest rows, and *truncating* removes the newest. The *view* is the in-memory state that callers see,
 //! including appends that are still queued. A *named value* is a small piece of the caller's data, which `put_meta`
 //! stores under a name.
@@ -55,7 +55,7 @@ pub struct StoreConfig {
     /// apply these rows without reading the disk. Rows that are not durable yet are kept even beyond this limit.
     pub recent_bytes_max: usize,
     /// The size at which the log and the history start a new segment, in bytes. Default: 8 MiB. A segment's last
-    /// record can exceed it. A segment is deleted once none of its rows is needed.
+    /// frame can exceed it. A segment is deleted once none of its rows is needed.
     pub file_bytes_max: u64,
     /// The size of the log after the latest snapshot at which another one is due, in bytes. Default: 64 MiB. Lack of
     /// disk space lowers it.
@@ -454,7 +454,7 @@ impl Store {
 
     /// Saves the last committed log ID, without a disk write of its own.
     ///
-    /// The value is written with the next record that also covers all rows queued so far. After a crash, the store may
+    /// The value is written with the next frame that also covers all rows queued so far. After a crash, the store may
     /// therefore return an older value, but never one that is ahead of the log.
     pub fn save_committed(&self, bytes: Option<Vec<u8>>) -> Result<(), StoreError> {
         check_id(bytes.as_deref().unwrap_or_default())?;
@@ -482,7 +482,7 @@ impl Store {
         first_index_to_keep(shared.log.sizes(snapshot), shared.budget.log_bytes_max() / 2).unwrap_or(0)
     }
 
-    /// Returns the size of the log's records from this index on, without the space that is preallocated for later ones.
+    /// Returns the size of the log's frames from this index on, without the space that is preallocated for later ones.
     pub fn log_bytes_from(&self, index: LogIndex) -> u64 {
         self.inner.shared.log.bytes_from(index)
     }

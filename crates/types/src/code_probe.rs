@@ -42,20 +42,20 @@ code_probes! {
     LogResetToSnapshot "log-reset-to-snapshot",
     /// Entries are read that are no longer cached.
     LogReadFromDisk "log-read-from-disk",
-    /// Recovery meets the record of a truncation.
+    /// Recovery meets the frame of a truncation.
     RecoveryReplaysTruncation "recovery-replays-truncation",
     /// Recovery finds that a purge has deleted the log's first segments.
     RecoveryAfterDeletedSegments "recovery-after-deleted-segments",
-    /// Recovery keeps intact records that the mark does not cover yet.
-    RecoveryKeepsUnmarkedRecords "recovery-keeps-unmarked-records",
-    /// Recovery removes a record that a power loss left incomplete.
-    RecoveryDropsTornRecord "recovery-drops-torn-record",
+    /// Recovery keeps intact frames that the mark does not cover yet.
+    RecoveryKeepsUnmarkedFrames "recovery-keeps-unmarked-records",
+    /// Recovery removes a frame that a power loss left incomplete.
+    RecoveryDropsTornFrame "recovery-drops-torn-record",
     /// Recovery opens an event history of more than one segment.
     RecoveryOfSeveralHistorySegments "recovery-of-several-history-segments",
     /// Recovery removes a snapshot that was written but not yet registered.
     RecoveryDropsUnregisteredSnapshot "recovery-drops-unregistered-snapshot",
-    /// An acknowledged record turns out to be missing or corrupt.
-    CorruptRecordFound "corrupt-record-found",
+    /// An acknowledged frame turns out to be missing or corrupt.
+    CorruptFrameFound "corrupt-record-found",
 
     // The `consensus` crate.
     /// A node that has applied entries installs a snapshot with another membership.
@@ -116,9 +116,9 @@ code_probes! {
     ChannelResumed "channel-resumed",
     /// A backlog of identities takes several deliveries.
     IdentitiesStaged "identities-staged",
-    /// A member of a multi-Region key receives a record that is older than its own.
+    /// A member of a multi-Region key receives a family definition that is older than its own.
     OutdatedFamilyDefinition "outdated-family-record",
-    /// A Region receives a record for a replica that it has deleted.
+    /// A Region receives a family definition for a replica that it has deleted.
     DefinitionForDeletedReplica "record-for-deleted-replica",
     /// The target Region rejects a change of the primary Region.
     MoveRejected "move-rejected",

@@ -14,7 +14,7 @@
 //! delete patches, so they see a history that starts after the last gap.
 //!
 //! `history-ranges` consists of 8-byte numbers: copies of the metadata fields `history_begins` and
-//! `history_first_record`, the floor, and the first and last index of each earlier range. If the copies differ from the
+//! `history_first_frame`, the floor, and the first and last index of each earlier range. If the copies differ from the
 //! metadata, an older release has changed the journal since, and the value is ignored.
 
 use std::sync::{Arc, Mutex};
@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use keyrum_types::LogIndex;
 
 use super::patch::Patch;
-use crate::journal::record::{Cursor, Metadata};
+use crate::journal::frame::{Cursor, Metadata};
 use crate::mutex::lock;
 use crate::ranges::{IndexRange, Ranges};
 
@@ -59,7 +59,7 @@ impl Coverage {
         coverage
     }
 
-    /// Writes the coverage to the store's metadata, whose `history_first_record` must already be up to date.
+    /// Writes the coverage to the store's metadata, whose `history_first_frame` must already be up to date.
     pub(crate) fn save(&self, metadata: &mut Metadata) {
         let ranges = self.journal.as_slice();
         let (&(last_range_start, _), earlier) =
@@ -70,7 +70,7 @@ impl Coverage {
             metadata.named_values.remove(EARLIER_RANGES);
             return;
         }
-        let header = [metadata.history_begins, metadata.history_first_record, self.floor];
+        let header = [metadata.history_begins, metadata.history_first_frame, self.floor];
         let numbers = header.into_iter().chain(earlier.iter().flat_map(|&(from, through)| [from, through]));
         metadata.named_values.insert(EARLIER_RANGES.to_owned(), numbers.flat_map(u64::to_le_bytes).collect());
     }
@@ -161,7 +161,7 @@ impl Coverage {
 /// Returns the floor and the earlier ranges, unless an older release has changed the journal since they were saved.
 fn decode(metadata: &Metadata) -> Option<(LogIndex, Ranges)> {
     let rest = &mut Cursor(metadata.named_values.get(EARLIER_RANGES)?);
-    let is_current = (rest.u64()?, rest.u64()?) == (metadata.history_begins, metadata.history_first_record);
+    let is_current = (rest.u64()?, rest.u64()?) == (metadata.history_begins, metadata.history_first_frame);
     let floor = rest.u64().filter(|_| is_current)?;
     Some((floor, std::iter::from_fn(|| rest.u64().zip(rest.u64())).collect()))
 }

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::{RECORD_BYTES, RecentHistory};
+use super::{FRAME_BYTES, RecentHistory};
 use crate::StoreError;
 use crate::disk::background::BackgroundSync;
 use crate::disk::{DiskFile, StoreDir};
 use crate::error::IoContext;
-use crate::journal::record::{Metadata, NewRecord};
+use crate::journal::frame::{Metadata, NewFrame};
 use crate::journal::{HISTORY, Journal};
 use crate::log::sync_dir;
 use crate::mutex::lock;
@@ -19,10 +19,10 @@ const UNSYNCED_BYTES_MAX: u64 = 256 << 10;
 /// The writable end of the history's journal, which only the store's writer uses.
 pub(crate) struct HistoryFiles {
     pub(crate) journal: Journal,
-    /// The segments that have unsynced records.
+    /// The segments that have unsynced frames.
     unsynced_segments: Vec<Arc<dyn DiskFile>>,
     unsynced_bytes: u64,
-    /// A sync whose result has not been taken, and the number of the first record that it does not cover.
+    /// A sync whose result has not been taken, and the number of the first frame that it does not cover.
     running_sync: Option<(BackgroundSync, u64)>,
     /// Whether a segment was created since the directory was last synced.
     needs_dir_sync: bool,
@@ -50,28 +50,28 @@ impl HistoryFiles {
     ) -> Result<(), StoreError> {
         let rows = lock(history).claim_pending();
 
-        // Reading one row reads its whole record, so split a backlog into records of the usual size. The last record
-        // takes any remainder, because each record is padded to whole pages.
+        // Reading one row reads its whole frame, so split a backlog into frames of the usual size. The last frame
+        // takes any remainder, because each frame is padded to whole pages.
         let mut remaining_bytes: usize = rows.iter().map(|row| row.bytes.len()).sum();
-        let mut record_bytes = 0;
-        let ends_record = |row: &LogRow| {
-            record_bytes += row.bytes.len();
+        let mut frame_bytes = 0;
+        let ends_frame = |row: &LogRow| {
+            frame_bytes += row.bytes.len();
             remaining_bytes -= row.bytes.len();
-            let is_full = record_bytes >= RECORD_BYTES && remaining_bytes >= RECORD_BYTES;
+            let is_full = frame_bytes >= FRAME_BYTES && remaining_bytes >= FRAME_BYTES;
             if is_full {
-                record_bytes = 0;
+                frame_bytes = 0;
             }
             is_full
         };
-        for record_rows in rows.split_inclusive(ends_record) {
-            self.write_record(dir, record_rows)?;
+        for frame_rows in rows.split_inclusive(ends_frame) {
+            self.write_frame(dir, frame_rows)?;
         }
 
         lock(history).mark_written(rows.len());
         Ok(())
     }
 
-    fn write_record(&mut self, dir: &dyn StoreDir, rows: &[LogRow]) -> Result<(), StoreError> {
+    fn write_frame(&mut self, dir: &dyn StoreDir, rows: &[LogRow]) -> Result<(), StoreError> {
         if self.journal.bytes() > self.file_bytes_max {
             self.start_segment(dir)?;
         } else if self.unsynced_segments.is_empty() {
@@ -80,19 +80,19 @@ impl HistoryFiles {
 
         let bytes_before = self.journal.bytes();
         let preallocated_bytes_max = 0;
-        self.journal.write(&NewRecord { rows, ..NewRecord::default() }, preallocated_bytes_max)?;
+        self.journal.write(&NewFrame { rows, ..NewFrame::default() }, preallocated_bytes_max)?;
         self.unsynced_bytes += self.journal.bytes() - bytes_before;
         Ok(())
     }
 
-    /// Starts an empty segment, whose first record is also the next one to write, unless the newest segment is empty.
+    /// Starts an empty segment, whose first frame is also the next one to write, unless the newest segment is empty.
     pub(crate) fn start_segment(&mut self, dir: &dyn StoreDir) -> Result<(), StoreError> {
         if self.journal.bytes() == 0 {
             return Ok(());
         }
 
-        let (locator, next_record) = (self.journal.locator.clone(), self.journal.next);
-        self.journal = Journal::create_segment(dir, locator, next_record, next_record, &[])?;
+        let (locator, next_frame) = (self.journal.locator.clone(), self.journal.next);
+        self.journal = Journal::create_segment(dir, locator, next_frame, next_frame, &[])?;
         self.journal.publish(dir)?;
         self.unsynced_segments.push(self.journal.file.clone());
         self.needs_dir_sync = true;
@@ -124,9 +124,9 @@ impl HistoryFiles {
     }
 
     fn finish_running_sync(&mut self, dir: &dyn StoreDir, metadata: &mut Metadata) -> Result<(), StoreError> {
-        if let Some((sync, next_record)) = self.running_sync.take() {
+        if let Some((sync, next_frame)) = self.running_sync.take() {
             sync.wait().io_context(format_args!("{}/{HISTORY}", dir.display_path()), "syncing")?;
-            metadata.history_next_record = next_record;
+            metadata.history_next_frame = next_frame;
         }
         Ok(())
     }
@@ -144,7 +144,7 @@ impl HistoryFiles {
             sync_dir(dir, HISTORY)?;
         }
 
-        metadata.history_next_record = self.journal.next;
+        metadata.history_next_frame = self.journal.next;
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Reads and writes *patches*: immutable files with the rows that a peer supplied for a gap in the event history.
 //!
-//! A patch is named `history/FROM-THROUGH` after its first and last log index. It contains a single checksummed record,
-//! whose record number is the first log index.
+//! A patch is named `history/FROM-THROUGH` after its first and last log index. It contains a single checksummed frame,
+//! whose frame number is the first log index.
 
 use std::io;
 
@@ -11,8 +11,8 @@ use keyrum_types::LogIndex;
 use crate::StoreError;
 use crate::disk::{StoreDir, read_all};
 use crate::error::IoContext;
-use crate::journal::record::NewRecord;
-use crate::journal::{HISTORY, record};
+use crate::journal::frame::NewFrame;
+use crate::journal::{HISTORY, frame};
 use crate::log::sync_dir;
 use crate::row::LogRow;
 
@@ -57,7 +57,7 @@ impl Patch {
         rows: &[LogRow],
     ) -> Result<Self, StoreError> {
         let mut bytes = Vec::new();
-        NewRecord { rows, ..NewRecord::default() }.encode(from, &mut bytes);
+        NewFrame { rows, ..NewFrame::default() }.encode(from, &mut bytes);
         let path = path(from, through);
         let write = || -> io::Result<()> {
             let unfinished = format!("{path}.new");
@@ -84,9 +84,9 @@ impl Patch {
             return Err(StoreError::corrupt(&name, "the whole file", "missing"));
         }
         let bytes = Bytes::from(read.io_context(&name, "reading")?);
-        match record::parse(&bytes) {
-            Some(Ok(record)) if record.number == self.from => {
-                let rows = record.rows.into_iter();
+        match frame::parse(&bytes) {
+            Some(Ok(frame)) if frame.number == self.from => {
+                let rows = frame.rows.into_iter();
                 Ok(rows.map(|(index, row)| LogRow { index, bytes: bytes.slice_ref(row) }).collect())
             }
             _ => Err(StoreError::corrupt(&name, "the whole file", "checksum mismatch")),

@@ -1,6 +1,6 @@
 //! Trims the event history of a store that cannot write, because its disk is full or it is not open yet.
 //!
-//! The history's files are *segments*, each named after the number of its first record, and *patches*, which fill gaps.
+//! The history's files are *segments*, each named after the number of its first frame, and *patches*, which fill gaps.
 //! A store that cannot write cannot update the metadata that makes such a file obsolete. It instead creates an empty
 //! marker file named `history/trimmed.INDEX.NUMBER`, syncs the directory, and then deletes the files. `INDEX` is the
 //! *floor*, the first log index that is kept, and `NUMBER` names the first segment that is kept. The next successful

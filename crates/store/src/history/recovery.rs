@@ -3,13 +3,13 @@
 //! Neither Raft nor the keys depend on the history, so damage to it does not keep a store from opening. Replaying the
 //! log regenerates the lost rows after the snapshot. Earlier ones become a gap, which peers fill if they can.
 //!
-//! Recovery reads the newest segment in full, but only the first record of each older one. The `damage` module handles
+//! Recovery reads the newest segment in full, but only the first frame of each older one. The `damage` module handles
 //! corruption elsewhere, when the affected rows are read.
 //!
 //! | Damage | Result | The damaged file |
 //! |---|---|---|
-//! | The newest segment is corrupt, short or missing. | The history ends before the first bad record. | Is copied to `NUMBER.damaged-CHECKSUM`, which is never deleted |
-//! | An older segment's first record is corrupt. | That segment's rows are a gap. | Stays in place until it is trimmed |
+//! | The newest segment is corrupt, short or missing. | The history ends before the first bad frame. | Is copied to `NUMBER.damaged-CHECKSUM`, which is never deleted |
+//! | An older segment's first frame is corrupt. | That segment's rows are a gap. | Stays in place until it is trimmed |
 //! | The oldest segments are missing. | Their rows are a gap. | |
 
 use std::io;
@@ -21,8 +21,8 @@ use super::coverage::Coverage;
 use crate::StoreError;
 use crate::disk::StoreDir;
 use crate::error::IoContext;
+use crate::journal::frame::Metadata;
 use crate::journal::locator::RowLocator;
-use crate::journal::record::Metadata;
 use crate::journal::{self, HISTORY, Journal, SegmentReader};
 use crate::log::sync_dir;
 
@@ -42,49 +42,49 @@ pub(crate) struct RecoveredHistory {
     pub(crate) damage: Vec<String>,
 }
 
-/// The records of a segment up to the first bad one.
-struct IntactRecords {
-    /// Stands after those records.
+/// The frames of a segment up to the first bad one.
+struct IntactFrames {
+    /// Stands after those frames.
     reader: SegmentReader,
-    /// The first row, the start offset and the end offset of each record.
+    /// The first row, the start offset and the end offset of each frame.
     positions: Vec<(LogIndex, u64, u64)>,
     last_row: Option<LogIndex>,
 }
 
-impl IntactRecords {
-    /// Reads the segment `first`, but no record from the number `end` on.
+impl IntactFrames {
+    /// Reads the segment `first`, but no frame from the number `end` on.
     fn read(dir: &dyn StoreDir, first: u64, end: u64) -> Result<Self, StoreError> {
         let mut reader = SegmentReader::open(dir, HISTORY, first)?;
         let mut positions = Vec::new();
         let mut last_row = None;
         while reader.next < end
-            && let Ok(Some((record, offset))) = reader.next_record()
+            && let Ok(Some((frame, offset))) = reader.next_frame()
         {
-            if let Some((index, _)) = record.rows.first() {
-                positions.push((*index, offset, offset + record.length as u64));
+            if let Some((index, _)) = frame.rows.first() {
+                positions.push((*index, offset, offset + frame.length as u64));
             }
-            last_row = record.rows.last().map(|(index, _)| *index).or(last_row);
+            last_row = frame.rows.last().map(|(index, _)| *index).or(last_row);
         }
         Ok(Self { reader, positions, last_row })
     }
 }
 
-/// Opens the history up to the end that the metadata records. Later records were never synced, and replaying the log
+/// Opens the history up to the end that the metadata records. Later frames were never synced, and replaying the log
 /// regenerates them. Damage changes `metadata` and `coverage`, which the caller must then save.
 pub(crate) fn recover(
     dir: &dyn StoreDir,
     metadata: &mut Metadata,
     coverage: &mut Coverage,
 ) -> Result<RecoveredHistory, StoreError> {
-    let recorded = metadata.history_first_record..metadata.history_next_record;
+    let recorded = metadata.history_first_frame..metadata.history_next_frame;
     let mut segments = journal::list_segments(dir, HISTORY)?;
     segments.retain(|first| recorded.contains(first));
     let mut damage = Vec::new();
     let locator = RowLocator::new(HISTORY);
 
-    // The newest segment's first and next record number, and its contents. These defaults describe an empty history.
+    // The newest segment's first and next frame number, and its contents. These defaults describe an empty history.
     let (mut first, mut next) = (recorded.start, recorded.start);
-    let mut records = Vec::new();
+    let mut frames = Vec::new();
     let mut last_row = None;
     if let Some(newest) = pop_newest_segment(dir, &mut segments, recorded.end, &mut damage)? {
         (first, next, last_row) = (newest.reader.first, newest.reader.next, newest.last_row);
@@ -93,7 +93,7 @@ pub(crate) fn recover(
         let lacks_oldest = oldest != recorded.start;
         if lacks_oldest {
             damage.push(format!("{}/{} is missing", dir.display_path(), journal::path(HISTORY, recorded.start)));
-            metadata.history_first_record = oldest;
+            metadata.history_first_frame = oldest;
         }
 
         let mut older = OlderSegments { locator: &locator, coverage, gap_from: lacks_oldest.then_some(0) };
@@ -102,14 +102,14 @@ pub(crate) fn recover(
             older.end_gap(row);
             locator.add(row, first, start, end);
         }
-        records = newest.reader.bytes;
-        records.truncate(newest.reader.offset);
+        frames = newest.reader.bytes;
+        frames.truncate(newest.reader.offset);
     }
 
     if next < recorded.end {
         let lost = format!("its records {next} to {} are missing or corrupt", recorded.end - 1);
         damage.push(format!("{}/{HISTORY}: {lost}", dir.display_path()));
-        metadata.history_next_record = next;
+        metadata.history_next_frame = next;
         let first_lost_row = last_row.map_or(0, |last| last + 1);
         if let Some(snapshot) = metadata.snapshot.filter(|snapshot| first_lost_row <= *snapshot) {
             coverage.skip((first_lost_row, snapshot));
@@ -117,7 +117,7 @@ pub(crate) fn recover(
     }
 
     // Replace the newest segment with a synced copy.
-    let journal = Journal::create_segment(dir, Arc::new(locator), first, next, &records)?;
+    let journal = Journal::create_segment(dir, Arc::new(locator), first, next, &frames)?;
     journal.sync()?;
     journal.publish(dir)?;
     sync_dir(dir, HISTORY)?;
@@ -125,15 +125,15 @@ pub(crate) fn recover(
 }
 
 /// Removes segments from the end of the list until one has an intact row, and returns that one. Keeps a copy of each
-/// that has a bad record before the number `end`.
+/// that has a bad frame before the number `end`.
 fn pop_newest_segment(
     dir: &dyn StoreDir,
     segments: &mut Vec<u64>,
     end: u64,
     damage: &mut Vec<String>,
-) -> Result<Option<IntactRecords>, StoreError> {
+) -> Result<Option<IntactFrames>, StoreError> {
     while let Some(first) = segments.pop() {
-        let intact = IntactRecords::read(dir, first, end)?;
+        let intact = IntactFrames::read(dir, first, end)?;
         let reader = &intact.reader;
         if reader.next < end && reader.offset < reader.bytes.len() {
             damage.push(format!("{} is corrupt, and was kept as {}", reader.name, keep_copy(dir, reader)?));
@@ -184,7 +184,7 @@ impl OlderSegments<'_> {
                     let from = match (self.gap_from, previous) {
                         (Some(from), _) => from,
                         (None, Some(previous)) => {
-                            IntactRecords::read(dir, previous, segment)?.last_row.map_or(0, |last| last + 1)
+                            IntactFrames::read(dir, previous, segment)?.last_row.map_or(0, |last| last + 1)
                         }
                         (None, None) => 0,
                     };

@@ -9,7 +9,7 @@
 //!
 //! The checksum cannot detect changes made while the index was open. So before each search and before the close, the
 //! store checks that the length and modification time of sled's file are the same as after its own last write. It also
-//! writes a final record, the *close marker*, which must still exist at the next open. Media corruption while the index
+//! writes a final item, the *close marker*, which must still exist at the next open. Media corruption while the index
 //! is open can escape both checks, and make sled panic once. The manifest is gone by then, so the next start deletes
 //! the index.
 
@@ -21,7 +21,7 @@ use std::time::SystemTime;
 
 use keyrum_types::LogIndex;
 
-use crate::journal::record::Cursor;
+use crate::journal::frame::Cursor;
 use crate::ranges::Ranges;
 use crate::sled_db;
 use crate::sled_db::into_io;
@@ -34,7 +34,7 @@ const LAYOUT_VERSION: u32 = 1;
 const CACHE_BYTES: u64 = 4 << 20;
 /// sled's segment size.
 const SEGMENT_BYTES: u64 = 512 << 10;
-/// The key of the last record that is written before a close. sled drops everything after a corrupt record, so a
+/// The key of the last item that is written before a close. sled drops everything after a corrupt item, so a
 /// missing marker reveals corruption.
 const CLOSE_MARKER_KEY: &[u8] = b"seal";
 

@@ -1,11 +1,11 @@
 //! Defines how the history's search index is laid out in the key-value database sled.
 //!
 //! A *row* is the history's entry at one log index, and a *term* is a field number with the hash of a value. A
-//! *posting* states that the row at a log index has a term. One sled record per posting would make indexing several
+//! *posting* states that the row at a log index has a term. One sled item per posting would make indexing several
 //! times slower and the index several times larger. Postings are therefore grouped into buckets by their hash, and one
-//! record holds many postings of one bucket.
+//! item holds many postings of one bucket.
 //!
-//! There are two kinds of record, whose keys are big-endian:
+//! There are two kinds of item, whose keys are big-endian:
 //!
 //! - **Postings.** The key is `p`, the field, the top 12 bits of the hash in 2 bytes, and a log index. The value has
 //!   about 128 postings that end at that log index. Each posting has a 4-byte hash, and its 4-byte distance from that
@@ -21,20 +21,20 @@ use super::{Search, Term};
 use crate::ranges::{IndexRange, Ranges};
 use crate::sled_db::into_io;
 
-/// The first byte of the key of a postings record.
+/// The first byte of the key of a postings item.
 const POSTINGS: u8 = b'p';
 /// The first byte of the key of a time sample.
 const TIMES: u8 = b't';
 /// The bits of a term's hash that choose its bucket.
 const BUCKET_BITS: u32 = 12;
-/// The number of postings after which a record ends, and of rows between two time samples.
+/// The number of postings after which an item ends, and of rows between two time samples.
 const CHUNK: usize = 128;
-/// The size of a posting: a term's hash, and the distance of its row from the record's last row.
+/// The size of a posting: a term's hash, and the distance of its row from the item's last row.
 const POSTING_BYTES: usize = 8;
 /// How many postings of each term one step reads in a search for several terms.
 const INTERSECTION_POSTINGS_MAX: usize = 4096;
 
-/// The key prefix that a bucket's records share: `p`, the field, and the top bits of the hash.
+/// The key prefix that a bucket's items share: `p`, the field, and the top bits of the hash.
 type Bucket = [u8; 4];
 
 fn bucket(term: Term) -> Bucket {
@@ -42,7 +42,7 @@ fn bucket(term: Term) -> Bucket {
     [POSTINGS, term.field, high, low]
 }
 
-/// Returns the key of a record whose last posting is for `index`.
+/// Returns the key of an item whose last posting is for `index`.
 fn postings_key(bucket: Bucket, index: LogIndex) -> Vec<u8> {
     [&bucket[..], &index.to_be_bytes()].concat()
 }
@@ -83,16 +83,16 @@ impl Batch {
         self.row_count += 1;
     }
 
-    /// Writes the postings, split by bucket into records of about `CHUNK` postings, and the time samples.
+    /// Writes the postings, split by bucket into items of about `CHUNK` postings, and the time samples.
     pub(super) fn write(mut self, database: &sled::Db) -> io::Result<()> {
         self.postings.sort_unstable();
         self.postings.dedup();
         for mut rest in self.postings.chunk_by(|one, next| one.bucket == next.bucket) {
             while let Some(&first) = rest.first() {
-                // Choose the record's last log index, so that every distance fits in 4 bytes. A record never ends
-                // within one row's postings, because the record's key is the index of its last row.
-                let full_record_end = rest[CHUNK.min(rest.len()) - 1].index;
-                let last_index_max = full_record_end.min(first.index.saturating_add(u32::MAX.into()));
+                // Choose the item's last log index, so that every distance fits in 4 bytes. An item never ends
+                // within one row's postings, because the item's key is the index of its last row.
+                let full_item_end = rest[CHUNK.min(rest.len()) - 1].index;
+                let last_index_max = full_item_end.min(first.index.saturating_add(u32::MAX.into()));
                 let (chunk, later) = rest.split_at(rest.partition_point(|posting| posting.index <= last_index_max));
                 let last = chunk[chunk.len() - 1].index;
                 let numbers = chunk.iter().flat_map(|posting| [posting.hash, (last - posting.index) as u32]);
@@ -168,17 +168,17 @@ fn rows_with_term(
     limit: usize,
 ) -> io::Result<Vec<LogIndex>> {
     let key = |index| postings_key(bucket(term), index);
-    // The record that contains `through` may have a later row's index as its key.
+    // The item that contains `through` may have a later row's index as its key.
     let end = database.range(key(through)..=key(LogIndex::MAX)).next();
     let end = end.transpose().map_err(into_io)?.map_or_else(|| key(through), |(end, _)| end.to_vec());
 
-    let mut records = database.range(key(from)..=end);
+    let mut items = database.range(key(from)..=end);
     let mut rows = Vec::new();
     while rows.len() < limit
-        && let Some(record) = if newest_first { records.next_back() } else { records.next() }
+        && let Some(item) = if newest_first { items.next_back() } else { items.next() }
     {
-        let (record_key, value) = record.map_err(into_io)?;
-        let last_index = index_in(&record_key)?;
+        let (item_key, value) = item.map_err(into_io)?;
+        let last_index = index_in(&item_key)?;
         let start = rows.len();
         // The last four bytes of a posting are its distance from `last`.
         for [hash @ .., a, b, c, d] in value.as_chunks::<POSTING_BYTES>().0 {

@@ -1,11 +1,11 @@
 //! Locates a journal's rows by log index, so that a read need not scan the journal.
 //!
-//! A *journal* is a sequence of numbered records in *segment* files, and each record holds *rows*, one per log index.
+//! A *journal* is a sequence of numbered frames in *segment* files, and each frame holds *rows*, one per log index.
 //! The locator is a sparse index in memory. It divides the journal into *extents*, which are runs of consecutive
-//! records in one segment, and knows the first row of each.
+//! frames in one segment, and knows the first row of each.
 //!
 //! A read that finds an extent damaged reports the lost rows to its caller. If the caller can do without them, the extent
-//! is replaced by its intact records, so that later reads pass over the damage.
+//! is replaced by its intact frames, so that later reads pass over the damage.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -17,21 +17,21 @@ use keyrum_types::LogIndex;
 use crate::StoreError;
 use crate::disk::StoreDir;
 use crate::error::IoContext;
-use crate::journal::{self, record};
+use crate::journal::{self, frame};
 use crate::mutex::lock;
 use crate::ranges::{IndexRange, Ranges};
 use crate::row::LogRow;
 
-/// The maximum size of an extent, unless a single record is larger. Reading one row reads its whole extent.
+/// The maximum size of an extent, unless a single frame is larger. Reading one row reads its whole extent.
 const EXTENT_BYTES_MAX: u64 = 64 << 10;
 
-/// A run of consecutive records in one segment.
+/// A run of consecutive frames in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Extent {
     /// The log index of the extent's first row. Any of its rows at or after the next extent's first row were truncated,
     /// and are invalid.
     first_row: LogIndex,
-    /// The number of the segment's first record, which names the segment.
+    /// The number of the segment's first frame, which names the segment.
     segment: u64,
     start_offset: u64,
     end_offset: u64,
@@ -42,7 +42,7 @@ struct Extent {
 /// A corrupt, short or missing file that a read has found.
 pub(crate) struct Damage {
     pub(crate) error: StoreError,
-    /// The log indexes whose rows are lost. The last range has no end if the journal's last record is lost.
+    /// The log indexes whose rows are lost. The last range has no end if the journal's last frame is lost.
     pub(crate) lost: Ranges,
 }
 
@@ -57,12 +57,12 @@ pub(crate) struct RowLocator {
 #[derive(Debug, Default)]
 struct ExtentList {
     extents: VecDeque<Extent>,
-    /// Whether the next record must start a new extent, because truncated rows or damage precede it.
+    /// Whether the next frame must start a new extent, because truncated rows or damage precede it.
     needs_new_extent: bool,
 }
 
 impl ExtentList {
-    /// Adds a record to the last extent if it fits there, and otherwise starts a new extent.
+    /// Adds a frame to the last extent if it fits there, and otherwise starts a new extent.
     fn add(&mut self, first_row: LogIndex, segment: u64, start_offset: u64, end_offset: u64) {
         let needs_new_extent = std::mem::take(&mut self.needs_new_extent);
         match self.extents.back_mut() {
@@ -79,42 +79,42 @@ impl ExtentList {
 }
 
 impl Extent {
-    /// Returns the extents of the intact records in this extent's `bytes`, and the log indexes of the other records.
+    /// Returns the extents of the intact frames in this extent's `bytes`, and the log indexes of the other frames.
     /// `next` is the extent that follows this one.
     fn scan(&self, bytes: &[u8], next: Option<Self>) -> (VecDeque<Self>, Ranges) {
         let end_row = next.map_or(LogIndex::MAX, |next| next.first_row);
         let (mut intact, mut lost) = (ExtentList::default(), Ranges::default());
         let mut next_row = self.first_row;
-        let mut next_record = self.is_placeholder.then_some(self.segment);
+        let mut next_frame = self.is_placeholder.then_some(self.segment);
         let (mut offset, mut intact_end) = (0, 0);
 
         while offset < bytes.len() {
-            let Some(Ok(record)) = record::parse(&bytes[offset..]) else {
-                // Every record starts on a page boundary.
-                offset += record::PAGE_BYTES;
+            let Some(Ok(frame)) = frame::parse(&bytes[offset..]) else {
+                // Every frame starts on a page boundary.
+                offset += frame::PAGE_BYTES;
                 continue;
             };
             let start = offset;
-            offset += record.length;
-            let (Some(&(first, _)), Some(&(last, _))) = (record.rows.first(), record.rows.last()) else {
+            offset += frame.length;
+            let (Some(&(first, _)), Some(&(last, _))) = (frame.rows.first(), frame.rows.last()) else {
                 continue;
             };
             if !(next_row..end_row).contains(&first) {
                 continue;
             }
 
-            let follows_damage = start != intact_end || next_record.is_some_and(|number| number != record.number);
+            let follows_damage = start != intact_end || next_frame.is_some_and(|number| number != frame.number);
             if follows_damage && next_row < first {
                 lost.insert((next_row, first - 1));
             }
             intact.needs_new_extent = follows_damage;
             intact.add(first, self.segment, self.start_offset + start as u64, self.start_offset + offset as u64);
-            (next_row, next_record, intact_end) = (last + 1, Some(record.number + 1), offset);
+            (next_row, next_frame, intact_end) = (last + 1, Some(frame.number + 1), offset);
         }
 
         // Only the next segment's name shows whether a whole segment is short, or the one after it is missing.
         let is_complete = match next {
-            Some(next) if self.is_placeholder => next_record == Some(next.segment),
+            Some(next) if self.is_placeholder => next_frame == Some(next.segment),
             _ => intact_end >= bytes.len(),
         };
         if !is_complete && next_row < end_row {
@@ -133,7 +133,7 @@ impl RowLocator {
         Self { subdir, list: Mutex::default() }
     }
 
-    /// Adds a record at the journal's end, given the log index of its first row and its position in a segment.
+    /// Adds a frame at the journal's end, given the log index of its first row and its position in a segment.
     pub(crate) fn add(&self, first_row: LogIndex, segment: u64, start_offset: u64, end_offset: u64) {
         lock(&self.list).add(first_row, segment, start_offset, end_offset);
     }
@@ -157,7 +157,7 @@ impl RowLocator {
             return;
         };
         let later = list.extents.split_off(at);
-        // The next record must not join an extent that ends before damage.
+        // The next frame must not join an extent that ends before damage.
         list.needs_new_extent |= later.len() == 1;
         list.extents.extend(scanned);
         list.extents.extend(later.into_iter().skip(1));
@@ -250,16 +250,16 @@ impl RowLocator {
                 // Skip any rows that the next extent replaces, because they were truncated.
                 let end = next.map_or(through, |next| through.min(next.first_row.saturating_sub(1)));
                 let mut rest = &bytes[..];
-                while let Some(Ok(record)) = record::parse(rest) {
+                while let Some(Ok(frame)) = frame::parse(rest) {
                     let wanted = from..=end;
-                    for (index, bytes) in record.rows.into_iter().filter(|(index, _)| wanted.contains(index)) {
+                    for (index, bytes) in frame.rows.into_iter().filter(|(index, _)| wanted.contains(index)) {
                         let bytes = Bytes::copy_from_slice(bytes);
                         if !visit(LogRow { index, bytes }) || index == through {
                             return Ok(());
                         }
                         from = index + 1;
                     }
-                    rest = &rest[record.length.min(rest.len())..];
+                    rest = &rest[frame.length.min(rest.len())..];
                 }
 
                 if rest.is_empty() {

@@ -1,7 +1,7 @@
-//! Reads and writes the `mark` file, which stores the number of acknowledged log records and the directory's format
+//! Reads and writes the `mark` file, which stores the number of acknowledged log frames and the directory's format
 //! version.
 //!
-//! The mark lets recovery distinguish corruption from an interrupted final write: an invalid record in the acknowledged
+//! The mark lets recovery distinguish corruption from an interrupted final write: an invalid frame in the acknowledged
 //! part of the log must be corruption. The mark may lag behind the log, but is never ahead of it. The store updates it
 //! before it acknowledges a vote or another metadata change, and within one second and a sync of any append, even
 //! under constant load. Appends do not wait for that last kind of update. Trade-off: if a node crashes
@@ -16,7 +16,7 @@
 //! | 4 | Length |
 //! | 1 | Directory format version |
 //! | 8 | Sequence number |
-//! | 8 | A log record number. All records before it have been acknowledged. |
+//! | 8 | A log frame number. All frames before it have been acknowledged. |
 //!
 //! The file is recreated at every start. In a new directory it is created before any log data, so a directory that has
 //! data but no mark has lost the file, and cannot be opened. Older releases also read the format version here, and
@@ -29,7 +29,7 @@ use crate::StoreError;
 use crate::disk::background::BackgroundSync;
 use crate::disk::{DiskFile, StoreDir, read_all};
 use crate::error::IoContext;
-use crate::journal::record::{Cursor, PAGE_BYTES};
+use crate::journal::frame::{Cursor, PAGE_BYTES};
 use crate::open_file::OpenFile;
 
 /// The file's name in the store's directory.
@@ -56,7 +56,7 @@ pub(crate) struct MarkFile {
 pub(crate) enum MarkContents {
     /// The directory has no mark.
     Missing,
-    /// All log records before this number were acknowledged. The number is 0 while a new directory has no log.
+    /// All log frames before this number were acknowledged. The number is 0 while a new directory has no log.
     Acknowledged(u64),
     /// The directory has an older format. This holds the old mark's body, which starts with the format version.
     OlderFormat(Vec<u8>),
@@ -92,20 +92,20 @@ pub(crate) fn read(dir: &dyn StoreDir) -> Result<MarkContents, StoreError> {
     }
 
     // Skip the format version (1 byte) and the sequence number (8 bytes).
-    let next_record = Cursor(&body[9..]).u64();
+    let next_frame = Cursor(&body[9..]).u64();
     let corrupt = || StoreError::corrupt(&path, "mark", "the content cannot be parsed");
-    next_record.map(MarkContents::Acknowledged).ok_or_else(corrupt)
+    next_frame.map(MarkContents::Acknowledged).ok_or_else(corrupt)
 }
 
 impl MarkFile {
     /// Replaces the mark with a new file, atomically and durably. The previous file is not reused, because after a
     /// failed sync its contents may exist only in the page cache.
-    pub(crate) fn create(dir: &dyn StoreDir, next_record: u64) -> Result<Self, StoreError> {
+    pub(crate) fn create(dir: &dyn StoreDir, next_frame: u64) -> Result<Self, StoreError> {
         let create = || -> io::Result<_> {
             let file = dir.open_or_create_file(NEW_FILE)?;
             // Write both slots, with the sequence numbers 1 and 2, so that the corruption of one cannot bring back an
             // older value.
-            file.write_at(0, &[encode_slot(1, next_record), encode_slot(2, next_record)].concat())?;
+            file.write_at(0, &[encode_slot(1, next_frame), encode_slot(2, next_frame)].concat())?;
             file.sync()?;
             dir.rename(NEW_FILE, FILE)?;
             dir.sync_dir("")?;
@@ -120,15 +120,15 @@ impl MarkFile {
         OpenFile { file: self.file.clone(), name: FILE.to_owned(), expected: Vec::new(), offset: 0 }
     }
 
-    /// Records that all log records before `next_record` must exist. Durable on return.
-    pub(crate) fn write(&mut self, next_record: u64) -> Result<(), StoreError> {
-        let synced = self.write_slot(next_record).and_then(|()| self.file.sync());
+    /// Records that all log frames before `next_frame` must exist. Durable on return.
+    pub(crate) fn write(&mut self, next_frame: u64) -> Result<(), StoreError> {
+        let synced = self.write_slot(next_frame).and_then(|()| self.file.sync());
         synced.io_context(&self.path, WRITING)
     }
 
     /// Works like [`write`](Self::write), but leaves the sync running. [`poll_sync`](Self::poll_sync) returns its result.
-    pub(crate) fn start_write(&mut self, dir: &dyn StoreDir, next_record: u64) -> Result<(), StoreError> {
-        self.write_slot(next_record).io_context(&self.path, WRITING)?;
+    pub(crate) fn start_write(&mut self, dir: &dyn StoreDir, next_frame: u64) -> Result<(), StoreError> {
+        self.write_slot(next_frame).io_context(&self.path, WRITING)?;
         self.running_sync = Some(dir.start_sync(&self.file));
         Ok(())
     }
@@ -150,22 +150,22 @@ impl MarkFile {
 
     /// Overwrites the older slot. A power loss may corrupt the slot that is being written, so the other one must be
     /// durable first.
-    fn write_slot(&mut self, next_record: u64) -> io::Result<()> {
+    fn write_slot(&mut self, next_frame: u64) -> io::Result<()> {
         self.running_sync.take().map_or(Ok(()), BackgroundSync::wait)?;
 
         // Odd sequence numbers use the first slot, and even ones the second.
         self.sequence += 1;
         let offset = (self.sequence + 1) % 2 * SLOT_BYTES as u64;
-        self.file.write_at(offset, &encode_slot(self.sequence, next_record))
+        self.file.write_at(offset, &encode_slot(self.sequence, next_frame))
     }
 }
 
 /// Encodes a slot.
-fn encode_slot(sequence: u64, next_record: u64) -> Vec<u8> {
+fn encode_slot(sequence: u64, next_frame: u64) -> Vec<u8> {
     // Leave space for the checksum and the length, which are filled in below.
     let mut slot = vec![0; 8];
     slot.push(FORMAT);
-    for number in [sequence, next_record] {
+    for number in [sequence, next_frame] {
         slot.extend_from_slice(&number.to_le_bytes());
     }
     let length = u32::try_from(slot.len() - 8).expect("a slot's body has only a few bytes");
@@ -196,8 +196,8 @@ mod tests {
     /// Catches a field that the slot's checksum does not cover.
     #[test]
     fn any_flipped_byte_invalidates_a_slot() {
-        let (sequence, next_record) = (7, 300);
-        let intact = encode_slot(sequence, next_record);
+        let (sequence, next_frame) = (7, 300);
+        let intact = encode_slot(sequence, next_frame);
         let expected = parse_slot(&intact).unwrap();
         assert_eq!((expected.0, expected.1), (sequence, FORMAT));
         for at in 0..intact.len() {

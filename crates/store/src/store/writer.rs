@@ -1,10 +1,10 @@
 //! The store's single writer, which executes requests in order. Requests that are waiting at the same time share one
-//! record in the log and one sync (group commit).
+//! frame in the log and one sync (group commit).
 //!
 //! A *row* is one log entry. The *metadata* holds the vote, the log's bounds and other small values. The *mark* is a
-//! file that stores how many log records have been acknowledged, so that recovery can detect their loss.
+//! file that stores how many log frames have been acknowledged, so that recovery can detect their loss.
 //!
-//! A request is acknowledged only after its record has been synced to a file that is still in place. A change to the
+//! A request is acknowledged only after its frame has been synced to a file that is still in place. A change to the
 //! metadata also updates the mark first. An obsolete file is deleted only after the metadata that made it obsolete is
 //! durable. Deletions are not synced, so a file may reappear after a power loss, but the metadata then shows that it is
 //! obsolete.
@@ -23,7 +23,7 @@ use crate::disk::StoreDir;
 use crate::error::IoContext;
 use crate::history::files::HistoryFiles;
 use crate::history::patch;
-use crate::journal::record::IndexAndId;
+use crate::journal::frame::IndexAndId;
 use crate::journal::{HISTORY, LOG};
 use crate::log::Log;
 use crate::log::mark::MarkFile;
@@ -38,8 +38,8 @@ const MARK_LAG: Duration = Duration::from_secs(1);
 const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of requests that share a sync.
 pub(super) const GROUP_REQUESTS_MAX: usize = 4096;
-/// The size at which pending rows are written as a record, even if more appends are waiting.
-const RECORD_BYTES_MAX: usize = 16 << 20;
+/// The size at which pending rows are written as a frame, even if more appends are waiting.
+const FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// A request to the writer. The store validates it against the log's range before queueing it.
 pub(crate) enum Request {
@@ -102,9 +102,9 @@ pub(crate) struct Writer {
     history_files: HistoryFiles,
     /// Whether the metadata has changed since it was last written.
     is_metadata_dirty: bool,
-    /// Whether the log has records that the mark does not cover.
+    /// Whether the log has frames that the mark does not cover.
     is_mark_behind: bool,
-    /// The time by which the mark must cover those records.
+    /// The time by which the mark must cover those frames.
     mark_due: Option<Instant>,
     /// Whether the current group of requests has a probe of the log, or of the mark.
     must_probe_log: bool,
@@ -218,7 +218,7 @@ impl Writer {
         };
         mark.poll_sync()?;
 
-        // The mark may cover only synced records.
+        // The mark may cover only synced frames.
         if !self.is_mark_behind || self.log.switches.is_off(Mechanism::LogSync) {
             self.mark_due = None;
             return Ok(());
@@ -277,7 +277,7 @@ impl Writer {
                     self.pending_last_id = last_id;
                     self.committed = committed;
                 }
-                if self.pending_bytes >= RECORD_BYTES_MAX {
+                if self.pending_bytes >= FRAME_BYTES_MAX {
                     self.write_pending_rows()?;
                 }
                 return Ok(());
@@ -287,7 +287,7 @@ impl Writer {
                 return Ok(());
             }
             Request::ProbeMark => {
-                // The mark may cover only synced records.
+                // The mark may cover only synced frames.
                 self.must_probe_mark = !self.log.switches.is_off(Mechanism::LogSync);
                 return Ok(());
             }
@@ -400,7 +400,7 @@ impl Writer {
         let oldest_needed = self.log.forget_purged();
         assert!(oldest_needed <= self.log.journal.first, "the segment that is being written is never obsolete");
         self.queue_obsolete_files(LOG, oldest_needed)?;
-        self.queue_obsolete_files(HISTORY, self.log.metadata.history_first_record)
+        self.queue_obsolete_files(HISTORY, self.log.metadata.history_first_frame)
     }
 
     fn write_pending_rows(&mut self) -> Result<(), StoreError> {
@@ -430,7 +430,7 @@ impl Writer {
 
         let id = last.is_some().then_some(&self.pending_last_id[..]);
         self.log.write(&*self.dir, with_metadata, self.committed.as_deref(), id, &self.pending_rows)?;
-        self.shared.confirm_record(self.log.journal.open_file())?;
+        self.shared.confirm_frame(self.log.journal.open_file())?;
         self.pending_rows.clear();
         self.pending_bytes = 0;
         self.is_mark_behind = true;
@@ -466,7 +466,7 @@ impl Writer {
     }
 
     /// Queues for deletion the files in `subdir` that the durable metadata has made obsolete: the segment files whose
-    /// first record is before `from`, and the history's patch files (which fill gaps) that have only trimmed rows.
+    /// first frame is before `from`, and the history's patch files (which fill gaps) that have only trimmed rows.
     fn queue_obsolete_files(&mut self, subdir: &str, from: u64) -> Result<(), StoreError> {
         assert!(!self.is_metadata_dirty, "only durable metadata makes a file obsolete");
         let name = format_args!("{}/{subdir}", self.dir.display_path());
@@ -511,10 +511,10 @@ impl Writer {
             return Ok(());
         }
 
-        let previous_first_record = self.log.metadata.history_first_record;
+        let previous_first_frame = self.log.metadata.history_first_frame;
         self.limit_history();
         // A segment can be deleted only after the metadata that makes it obsolete has been written.
-        self.is_metadata_dirty |= self.log.metadata.history_first_record > previous_first_record;
+        self.is_metadata_dirty |= self.log.metadata.history_first_frame > previous_first_frame;
         self.commit()
     }
 }

@@ -1,8 +1,8 @@
 //! Runs random requests on the simulated disk, interrupts some of them with a power loss, and compares the store with a
 //! model of the acknowledged data.
 //!
-//! A *row* is one entry of the log or the event history, and a *record* is one write to the log. The *mark* file stores
-//! how many records were acknowledged, in two alternating slots. A *stamp* is a step's number, which makes the data of
+//! A *row* is one entry of the log or the event history, and a *frame* is one write to the log. The *mark* file stores
+//! how many frames were acknowledged, in two alternating slots. A *stamp* is a step's number, which makes the data of
 //! each step unique.
 
 use std::collections::BTreeMap;
@@ -115,7 +115,7 @@ fn open(disk: &SimDisk) -> Result<Store, StoreError> {
         Path::new(STORE_DIR),
         StoreConfig {
             recent_bytes_max: 2000,
-            // A segment holds a few small records, and a large record never fits.
+            // A segment holds a few small frames, and a large frame never fits.
             file_bytes_max: 24 << 10,
             ..StoreConfig::default()
         },
@@ -429,7 +429,7 @@ fn a_flipped_bit_at_rest_is_detected() {
     assert!(rejected > 400, "{rejected}");
 }
 
-/// Returns a disk that lost power after three appends. Each append is one page, and follows the log's initial record.
+/// Returns a disk that lost power after three appends. Each append is one page, and follows the log's initial frame.
 fn disk_with_three_appends() -> (SimDisk, Model) {
     let disk = SimDisk::new();
     let store = open(&disk).unwrap();
@@ -442,10 +442,10 @@ fn disk_with_three_appends() -> (SimDisk, Model) {
     (disk, model)
 }
 
-/// Catches a corrupt log that silently loses acknowledged rows, and an unacknowledged record that prevents the store
+/// Catches a corrupt log that silently loses acknowledged rows, and an unacknowledged frame that prevents the store
 /// from opening.
 #[test]
-fn a_corrupt_log_is_rejected_unless_only_its_last_record_is_torn() {
+fn a_corrupt_log_is_rejected_unless_only_its_last_frame_is_torn() {
     const PAGE: u64 = 4096;
     let corrupt = |disk: &SimDisk, offset: u64| {
         let dir = disk.shared().open(Path::new(STORE_DIR)).unwrap();
@@ -457,7 +457,7 @@ fn a_corrupt_log_is_rejected_unless_only_its_last_record_is_torn() {
     };
     let (disk, model) = disk_with_three_appends();
     check(&open(&disk).unwrap(), &model, &model);
-    // Corrupt the header and the first rows of each record, byte by byte.
+    // Corrupt the header and the first rows of each frame, byte by byte.
     for offset in (0..3).flat_map(|page| (0..60).map(move |byte| page * PAGE + byte)) {
         let (disk, _) = disk_with_three_appends();
         corrupt(&disk, offset);
@@ -466,12 +466,12 @@ fn a_corrupt_log_is_rejected_unless_only_its_last_record_is_torn() {
         assert!(text.contains(&number), "{offset}: {text}");
         assert!(text.contains("keep this node's directory"), "{text}");
     }
-    // A corrupt last record counts as an interrupted write, so only its four rows are dropped.
+    // A corrupt last frame counts as an interrupted write, so only its four rows are dropped.
     let (disk, _) = disk_with_three_appends();
     corrupt(&disk, 3 * PAGE + 60);
     let store = open(&disk).unwrap();
     assert_eq!(store.log_range().last, Some(7));
-    // Recovery has recorded the log's new end in the mark, so corrupting the last record is detected.
+    // Recovery has recorded the log's new end in the mark, so corrupting the last frame is detected.
     drop(store);
     corrupt(&disk, 2 * PAGE + 60);
     let text = open(&disk).unwrap_err().to_string();

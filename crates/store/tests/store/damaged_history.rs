@@ -81,9 +81,9 @@ fn recover(disk: &SimDisk) -> u64 {
 fn a_corrupt_segment_becomes_a_gap_and_is_kept() {
     let (original, segments) = filled_disk();
     let newest = segments.last().unwrap();
-    let in_last_record = contents(&*directory(&original), newest).len() - 5000;
+    let in_last_frame = contents(&*directory(&original), newest).len() - 5000;
 
-    for (path, offset) in segments.iter().map(|path| (path, 100)).chain([(newest, in_last_record)]) {
+    for (path, offset) in segments.iter().map(|path| (path, 100)).chain([(newest, in_last_frame)]) {
         let disk = original.copy();
         let damaged = flip(&disk, path, offset);
         let lost = recover(&disk);
@@ -133,7 +133,7 @@ fn read_past_damage(disk: &SimDisk, store: Store, file: &str) -> u64 {
     missing.count()
 }
 
-/// Catches damage inside an older segment that fails every read, or that costs more than the damaged records.
+/// Catches damage inside an older segment that fails every read, or that costs more than the damaged frames.
 #[test]
 fn damage_inside_an_older_segment_becomes_a_gap() {
     let disk = SimDisk::new();
@@ -142,11 +142,11 @@ fn damage_inside_an_older_segment_becomes_a_gap() {
     store.put_history(rows()).unwrap();
     drop(store);
 
-    // A segment has four records, each with 17 rows in 20 KiB.
+    // A segment has four frames, each with 17 rows in 20 KiB.
     let oldest = "history/00000000000000000000";
-    for record in 1..4 {
+    for frame in 1..4 {
         let disk = disk.copy();
-        flip(&disk, oldest, record * (20 << 10) + 100);
+        flip(&disk, oldest, frame * (20 << 10) + 100);
         assert_eq!(read_past_damage(&disk, open(&disk), oldest), 17);
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of the store on the real disk, with a writer thread.
 //!
-//! A *row* is one entry of the log or the event history. The *mark* is the file that stores how many log records were
+//! A *row* is one entry of the log or the event history. The *mark* is the file that stores how many log frames were
 //! acknowledged, so that the store can detect their loss. The helper `rows(from, count, size)` returns `count` rows of
 //! `size` bytes, starting at the log index `from`.
 
@@ -206,7 +206,7 @@ fn an_interrupted_snapshot_is_removed() {
     assert_eq!(store.latest_snapshot().unwrap().unwrap().meta(), b"newer");
 }
 
-/// Catches a mark that never covers the last append, so that corruption of that record would go undetected.
+/// Catches a mark that never covers the last append, so that corruption of that frame would go undetected.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the deadline of a test on a real disk")]
 fn the_mark_covers_the_whole_log_when_idle() {

@@ -1,6 +1,6 @@
 //! Tests the migration of a store's directory from format 2, which a released version wrote.
 //!
-//! Format 2 keeps its records (*rows*) in a sled database and a `journal` file, and its format version in the two slots
+//! Format 2 keeps its frames (*rows*) in a sled database and a `journal` file, and its format version in the two slots
 //! of the `mark` file. The fixture in `tests/format-2` was written by Keyrum 0.1.0, whose process was then
 //! killed. Its last rows are only in the journal file, and its log was both truncated and purged.
 

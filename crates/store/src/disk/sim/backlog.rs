@@ -6,8 +6,8 @@
 //!
 //! | Syncs that have ended | The copy | The backlog |
 //! |---|---|---|
-//! | 0 | The log's record is written, and may be lost or torn. | Sync the log, write the mark, sync the mark |
-//! | 1 | The record is durable, and the mark may be lost or torn. | Sync the mark |
+//! | 0 | The log's frame is written, and may be lost or torn. | Sync the log, write the mark, sync the mark |
+//! | 1 | The frame is durable, and the mark may be lost or torn. | Sync the mark |
 //! | 2 | Both are durable. | Empty |
 //!
 //! The end of a sync also ends all that began before it, so the copy is always a state that the code went through.

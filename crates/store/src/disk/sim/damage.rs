@@ -26,7 +26,7 @@ impl fmt::Display for FlippedBit {
 
 impl SimDisk {
     /// Flips one stored bit in `dir`. The seed chooses a file and then a written byte, but never one in the log's last
-    /// record, where corruption looks like an interrupted write. Returns `None` if nothing is stored.
+    /// frame, where corruption looks like an interrupted write. Returns `None` if nothing is stored.
     pub fn flip_bit(&self, dir: &Path, prefix: &str, seed: u64) -> Option<FlippedBit> {
         let mut state = self.lock();
         let dir_state = state.dirs.get(dir)?;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{CrashEffects, CrashMode, SeededRng};
-use crate::journal::record::PAGE_BYTES;
+use crate::journal::frame::PAGE_BYTES;
 
 /// The unit that a disk writes atomically, unless a power loss corrupts it.
 const SECTOR_BYTES: usize = 512;

@@ -1,11 +1,12 @@
-//! Encodes and parses *records*. Each write to a journal appends one record. All integers are little-endian.
+//! Encodes and parses *frames*. Each write to a journal appends one frame. Error messages call it a record. All
+//! integers are little-endian.
 //!
 //! | Bytes | Field |
 //! |---|---|
-//! | 4 | CRC32C of the rest of the record, excluding the padding |
+//! | 4 | CRC32C of the rest of the frame, excluding the padding |
 //! | 4 | Length of the body |
-//! | 8 | Record number, starting at 0 |
-//! | 1 | Record format version (1) |
+//! | 8 | Frame number, starting at 0 |
+//! | 1 | Frame format version (1) |
 //! | Variable | Body: optional metadata, optional committed log ID, optional log ID of the last row, the rows |
 //! | Variable | Zero padding to the next page boundary |
 //!
@@ -22,8 +23,8 @@
 //! | Variable + 8 | Optional log ID of the last row, then its index |
 //! | Variable | Optional 8-byte index of the newest snapshot |
 //! | 8 | The log index from which the history's segments have no gap |
-//! | 8 | Number of the first history record that must exist |
-//! | 8 | Number that follows the last history record that must exist |
+//! | 8 | Number of the first history frame that must exist |
+//! | 8 | Number that follows the last history frame that must exist |
 //! | 4 + variable | Count of named values, then for each a 4-byte length, the name, a 4-byte length and the data |
 
 use std::collections::BTreeMap;
@@ -32,37 +33,37 @@ use keyrum_types::LogIndex;
 
 use crate::row::LogRow;
 
-/// Every record starts at a multiple of this size.
+/// Every frame starts at a multiple of this size.
 ///
 /// The kernel writes whole pages, and a power loss can corrupt a page that is being written. With this alignment, a
-/// write never touches a page that holds an acknowledged record. Trade-off: even a small record occupies a whole page
+/// write never touches a page that holds an acknowledged frame. Trade-off: even a small frame occupies a whole page
 /// of disk space. The padding causes no extra I/O, because the kernel would write the whole page anyway.
 pub(crate) const PAGE_BYTES: usize = 4096;
-/// The format version of records.
+/// The format version of frames.
 const FORMAT: u8 = 1;
-/// The size of a record's header: CRC32C, body length, record number and format version.
+/// The size of a frame's header: CRC32C, body length, frame number and format version.
 pub(super) const HEADER_BYTES: usize = 17;
 
 /// A row's log index, and the opaque Raft log ID that the caller gave it.
 pub(crate) type IndexAndId = (LogIndex, Vec<u8>);
 
-/// Everything that a store persists other than rows and snapshots. It is small, so a record that changes any field
+/// Everything that a store persists other than rows and snapshots. It is small, so a frame that changes any field
 /// contains all of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Metadata {
     pub(crate) vote: Option<Vec<u8>>,
     /// The last purged row. The log begins after it.
     pub(crate) purged: Option<IndexAndId>,
-    /// The log's last row when the record was written. Rows with a higher index in earlier records are truncated.
+    /// The log's last row when the frame was written. Rows with a higher index in earlier frames are truncated.
     pub(crate) last: Option<IndexAndId>,
     /// The index of the newest snapshot, which must exist.
     pub(crate) snapshot: Option<LogIndex>,
     /// The log index from which the history's segments have no gap.
     pub(crate) history_begins: LogIndex,
-    /// The number of the first history record that must exist. It is always the first record of a segment.
-    pub(crate) history_first_record: u64,
-    /// The number that follows the last history record that must exist.
-    pub(crate) history_next_record: u64,
+    /// The number of the first history frame that must exist. It is always the first frame of a segment.
+    pub(crate) history_first_frame: u64,
+    /// The number that follows the last history frame that must exist.
+    pub(crate) history_next_frame: u64,
     /// The caller's small values, by name.
     pub(crate) named_values: BTreeMap<String, Vec<u8>>,
 }
@@ -85,7 +86,7 @@ impl Metadata {
         }
         let snapshot = self.snapshot.map(u64::to_le_bytes);
         put_optional(buffer, snapshot.as_ref().map(|index| &index[..]));
-        for number in [self.history_begins, self.history_first_record, self.history_next_record] {
+        for number in [self.history_begins, self.history_first_frame, self.history_next_frame] {
             buffer.extend_from_slice(&number.to_le_bytes());
         }
         buffer.extend_from_slice(&stored_length(self.named_values.len()).to_le_bytes());
@@ -112,8 +113,8 @@ impl Metadata {
                 None => None,
             },
             history_begins: rest.u64()?,
-            history_first_record: rest.u64()?,
-            history_next_record: rest.u64()?,
+            history_first_frame: rest.u64()?,
+            history_next_frame: rest.u64()?,
             named_values: BTreeMap::new(),
         };
 
@@ -125,20 +126,20 @@ impl Metadata {
     }
 }
 
-/// A record to be written.
+/// A frame to be written.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct NewRecord<'a> {
+pub(crate) struct NewFrame<'a> {
     /// The store's metadata, which takes effect before the rows are appended.
     pub(crate) metadata: Option<&'a Metadata>,
-    /// The caller's last committed log ID. It never refers to a row after this record's last row.
+    /// The caller's last committed log ID. It never refers to a row after this frame's last row.
     pub(crate) committed: Option<&'a [u8]>,
     /// The log ID of the last row.
     pub(crate) last_id: Option<&'a [u8]>,
     pub(crate) rows: &'a [LogRow],
 }
 
-impl NewRecord<'_> {
-    /// Replaces the contents of `buffer` with the encoded record, padded to whole pages.
+impl NewFrame<'_> {
+    /// Replaces the contents of `buffer` with the encoded frame, padded to whole pages.
     pub(crate) fn encode(&self, number: u64, buffer: &mut Vec<u8>) {
         buffer.clear();
         buffer.resize(HEADER_BYTES, 0);
@@ -172,12 +173,12 @@ impl NewRecord<'_> {
     }
 }
 
-/// A parsed record.
+/// A parsed frame.
 #[derive(Debug)]
-pub(crate) struct Record<'a> {
-    /// The record's position in its journal, starting at 0.
+pub(crate) struct Frame<'a> {
+    /// The frame's position in its journal, starting at 0.
     pub(crate) number: u64,
-    /// The record's size in the file, including the padding.
+    /// The frame's size in the file, including the padding.
     pub(crate) length: usize,
     pub(crate) metadata: Option<Metadata>,
     pub(crate) committed: Option<&'a [u8]>,
@@ -186,7 +187,7 @@ pub(crate) struct Record<'a> {
     pub(crate) rows: Vec<(LogIndex, &'a [u8])>,
 }
 
-/// Returns the record number in the header at the start of `bytes`, without validating the record.
+/// Returns the frame number in the header at the start of `bytes`, without validating the frame.
 pub(crate) fn number_at(bytes: &[u8]) -> Option<u64> {
     let rest = &mut Cursor(bytes);
     // Skip the checksum and the body length.
@@ -194,16 +195,16 @@ pub(crate) fn number_at(bytes: &[u8]) -> Option<u64> {
     rest.u64()
 }
 
-/// Returns the padded size that the header at the start of `bytes` claims, without validating the record.
+/// Returns the padded size that the header at the start of `bytes` claims, without validating the frame.
 pub(crate) fn length_at(bytes: &[u8]) -> u64 {
     let rest = &mut Cursor(bytes);
     let body_length = rest.u32().and_then(|_checksum| rest.u32()).unwrap_or(0);
     (HEADER_BYTES as u64 + u64::from(body_length)).next_multiple_of(PAGE_BYTES as u64)
 }
 
-/// Parses the record at the start of `bytes`. Returns `None` if the record is incomplete or its checksum is wrong, and
+/// Parses the frame at the start of `bytes`. Returns `None` if the frame is incomplete or its checksum is wrong, and
 /// an error if it is intact but cannot be decoded.
-pub(crate) fn parse(bytes: &[u8]) -> Option<Result<Record<'_>, String>> {
+pub(crate) fn parse(bytes: &[u8]) -> Option<Result<Frame<'_>, String>> {
     let rest = &mut Cursor(bytes);
     let crc = rest.u32()?;
     let body_length = usize::try_from(rest.u32()?).ok()?;
@@ -218,11 +219,11 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<Result<Record<'_>, String>> {
         return Some(Err(format!("written in the unknown format {format}")));
     }
     let length = end.next_multiple_of(PAGE_BYTES);
-    let record = parse_body(body, number, length);
-    Some(record.ok_or_else(|| "the record's content cannot be parsed".into()))
+    let frame = parse_body(body, number, length);
+    Some(frame.ok_or_else(|| "the record's content cannot be parsed".into()))
 }
 
-fn parse_body(body: &[u8], number: u64, length: usize) -> Option<Record<'_>> {
+fn parse_body(body: &[u8], number: u64, length: usize) -> Option<Frame<'_>> {
     let rest = &mut Cursor(body);
     let metadata = match rest.optional()? {
         Some(bytes) => Some(Metadata::decode(bytes)?),
@@ -237,12 +238,12 @@ fn parse_body(body: &[u8], number: u64, length: usize) -> Option<Record<'_>> {
         }
         rows.push((index, bytes));
     }
-    Some(Record { number, length, metadata, committed, last_id, rows })
+    Some(Frame { number, length, metadata, committed, last_id, rows })
 }
 
-/// Converts a length to its stored form. A record is far smaller than 4 GiB.
+/// Converts a length to its stored form. A frame is far smaller than 4 GiB.
 fn stored_length(bytes: usize) -> u32 {
-    u32::try_from(bytes).expect("a record is far smaller than 4 GiB")
+    u32::try_from(bytes).expect("a frame is far smaller than 4 GiB")
 }
 
 fn put_bytes(buffer: &mut Vec<u8>, bytes: &[u8]) {
@@ -307,41 +308,41 @@ mod tests {
             last: Some((u64::MAX, vec![])),
             snapshot: Some(70),
             history_begins: 2,
-            history_first_record: 3,
-            history_next_record: 4,
+            history_first_frame: 3,
+            history_next_frame: 4,
             named_values: [("a".into(), vec![5; 3000]), ("b".into(), vec![])].into(),
         }
     }
 
-    /// Catches fields that are lost in encoding or parsing, and records that share a page.
+    /// Catches fields that are lost in encoding or parsing, and frames that share a page.
     #[test]
-    fn records_round_trip() {
+    fn frames_round_trip() {
         for size in [0, 1, 300, 4096, 50_000] {
             let row = |index| LogRow { index, bytes: vec![7; size].into() };
             let (metadata, rows) = (full_metadata(), [row(5), row(6), row(9)]);
-            let new_record =
-                NewRecord { metadata: Some(&metadata), committed: None, last_id: Some(b"nine"), rows: &rows };
+            let new_frame =
+                NewFrame { metadata: Some(&metadata), committed: None, last_id: Some(b"nine"), rows: &rows };
             // Encoding must replace the buffer's previous contents.
             let mut bytes = vec![9; 7];
-            new_record.encode(12, &mut bytes);
-            let record = parse(&bytes).unwrap().unwrap();
-            assert_eq!((record.number, record.length), (12, bytes.len()));
+            new_frame.encode(12, &mut bytes);
+            let frame = parse(&bytes).unwrap().unwrap();
+            assert_eq!((frame.number, frame.length), (12, bytes.len()));
             assert_eq!(bytes.len() % PAGE_BYTES, 0);
-            assert_eq!(record.metadata, Some(metadata));
-            assert_eq!((record.committed, record.last_id), (None, Some(&b"nine"[..])));
-            let parsed_rows = record.rows.iter().map(|(index, bytes)| (*index, *bytes));
+            assert_eq!(frame.metadata, Some(metadata));
+            assert_eq!((frame.committed, frame.last_id), (None, Some(&b"nine"[..])));
+            let parsed_rows = frame.rows.iter().map(|(index, bytes)| (*index, *bytes));
             assert!(parsed_rows.eq(rows.iter().map(|row| (row.index, &row.bytes[..]))));
         }
-        assert!(parse(&[0; PAGE_BYTES]).is_none(), "a page of zeros was parsed as a record");
+        assert!(parse(&[0; PAGE_BYTES]).is_none(), "a page of zeros was parsed as a frame");
     }
 
     /// Catches a field that the checksum does not cover.
     #[test]
-    fn any_flipped_bit_invalidates_a_record() {
+    fn any_flipped_bit_invalidates_a_frame() {
         let rows = [LogRow { index: 1, bytes: vec![3; 40].into() }];
-        let new_record = NewRecord { rows: &rows, ..NewRecord::default() };
+        let new_frame = NewFrame { rows: &rows, ..NewFrame::default() };
         let mut bytes = Vec::new();
-        new_record.encode(3, &mut bytes);
+        new_frame.encode(3, &mut bytes);
         // The header, three absent optional fields, the row's index and length, and its data.
         let used = HEADER_BYTES + 3 + 12 + 40;
         for bit in 0..used * 8 {
