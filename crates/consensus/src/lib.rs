@@ -30,7 +30,7 @@ pub use group::node_identity::{check_owner, last_start, move_to_cluster};
 pub use group::status::{Ballot, ChannelStatus, DomainKeyProblem, NodeStatus, Role};
 pub use history::audit::AuditBatch;
 pub use history::past_states::{PastStates, PastWrite};
-pub use history::rows::{Checkpoint, HistoryPart, PartRow};
+pub use history::rows::{Checkpoint, ChunkRow, HistoryChunk};
 pub use history::search::{HistoryFilter, HistoryMatches, HistorySearch, HistoryStatus};
 pub use history::{HistoryEntry, HistoryOrigin};
 pub use membership::connectivity::Connectivity;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
 use keyrum_consensus::readiness::PROBE_TIMEOUT;
-use keyrum_consensus::{Checkpoint, DomainKeyProblem, HistoryPart, MembershipId, NodeStatus};
+use keyrum_consensus::{Checkpoint, DomainKeyProblem, HistoryChunk, MembershipId, NodeStatus};
 use keyrum_endpoint::MutualTls;
 use keyrum_node::data::{FileId, MembershipGossip, SecretFilesRequest, WrappedFiles};
 use keyrum_peers::certs::{CertRequest, CertResponse};
@@ -28,7 +28,7 @@ use keyrum_server::explain::Explanation;
 use keyrum_server::explain::rerun::{RerunReport, RerunRequest};
 use keyrum_server::history::{LogPage, LogRequest, LogResponse};
 use keyrum_server::http::client;
-use keyrum_server::{FeedPage, RecoveryRequest, decode_key_views, recovery_body, recovery_record};
+use keyrum_server::{FeedPage, RecoveryRequest, decode_key_views, decode_recovery_body, recovery_body};
 use keyrum_service::{ClockOutlook, ClockOutlookQuery, Propagation, PropagationQuery};
 use keyrum_state::KeyRef;
 use keyrum_state::recovery::{KeyQuery, KeyView};
@@ -356,7 +356,7 @@ impl AdminClient {
     }
 
     /// Returns stored rows of the node's history, starting at the log index `from`.
-    pub async fn log_rows(&self, from: LogIndex) -> Result<HistoryPart, AdminError> {
+    pub async fn log_rows(&self, from: LogIndex) -> Result<HistoryChunk, AdminError> {
         let body: Value = self.post("/log/rows", from, GROUP_TIMEOUT).await?;
         self.decode_binary(&body)
     }
@@ -369,7 +369,7 @@ impl AdminClient {
 
     /// Decodes the binary value that a response carries inside its JSON body.
     fn decode_binary<T: DeserializeOwned>(&self, body: &Value) -> Result<T, AdminError> {
-        recovery_record(body).map_err(|cause| AdminError::UnexpectedResponse { addr: self.addr.clone(), cause })
+        decode_recovery_body(body).map_err(|cause| AdminError::UnexpectedResponse { addr: self.addr.clone(), cause })
     }
 
     /// Returns a key's state after the log entry `at`.

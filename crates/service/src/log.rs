@@ -334,7 +334,7 @@ impl LogClient {
             let mut changes = Vec::new();
             let mut bytes = 0;
             while let Some((arn, entry)) = pending.next_if(|_| bytes < ENTRY_BYTES) {
-                bytes += 2 * arn.len() + entry.iter().flat_map(|entry| &entry.parts).map(String::len).sum::<usize>();
+                bytes += 2 * arn.len() + entry.iter().flat_map(|entry| &entry.details).map(String::len).sum::<usize>();
                 changes.push((arn, entry));
             }
             self.propose_as_region(RecordStackResources { changes }.into()).await?;

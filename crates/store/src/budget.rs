@@ -136,17 +136,17 @@ impl Budget {
     }
 }
 
-/// Returns the first log index to keep so that `parts` fit in `bytes_max`, or `None` if they already fit. A *part* is a
-/// run of consecutive entries, given as its first index and its size in bytes. The newest part is always kept.
-pub(crate) fn first_index_to_keep(mut parts: Vec<(LogIndex, u64)>, bytes_max: u64) -> Option<LogIndex> {
-    parts.sort();
-    // Add up the sizes from the newest part backwards, and find the first part that no longer fits.
+/// Returns the first log index to keep so that `runs` fit in `bytes_max`, or `None` if they already fit. Each run of
+/// consecutive entries is given as its first index and its size in bytes. The newest run is always kept.
+pub(crate) fn first_index_to_keep(mut runs: Vec<(LogIndex, u64)>, bytes_max: u64) -> Option<LogIndex> {
+    runs.sort();
+    // Add up the sizes from the newest run backwards, and find the first run that no longer fits.
     let mut bytes = 0;
-    let newest_dropped = parts.iter().rposition(|&(_, part_bytes)| {
-        bytes += part_bytes;
+    let newest_dropped = runs.iter().rposition(|&(_, run_bytes)| {
+        bytes += run_bytes;
         bytes > bytes_max
     })?;
-    let oldest_kept = (newest_dropped + 1).min(parts.len() - 1);
-    let (first_index, _) = parts[oldest_kept];
+    let oldest_kept = (newest_dropped + 1).min(runs.len() - 1);
+    let (first_index, _) = runs[oldest_kept];
     Some(first_index)
 }

@@ -70,9 +70,9 @@ pub fn corrupt_file(
     };
 
     let path = dir.join(&file);
-    let is_inside = Path::new(&file).components().all(|part| {
+    let is_inside = Path::new(&file).components().all(|component| {
         // `..` or an absolute path would lead out of the directory.
-        matches!(part, std::path::Component::Normal(_))
+        matches!(component, std::path::Component::Normal(_))
     });
     if !is_inside || !path.is_file() {
         return Err(StoreError::misuse(format!(

@@ -111,8 +111,8 @@ impl RecentHistory {
             budget.has_trimmed_early.fetch_or(budget.retention != Retention::Bytes(limit), Ordering::Relaxed);
             // However large the search index is, the rows keep at least half of the limit.
             let row_bytes_max = limit - search_index_bytes.min(limit / 2);
-            let parts = patches.chain(locator.sizes(LogIndex::MAX)).collect();
-            self.coverage.trim_before(first_index_to_keep(parts, row_bytes_max).unwrap_or(0));
+            let runs = patches.chain(locator.sizes(LogIndex::MAX)).collect();
+            self.coverage.trim_before(first_index_to_keep(runs, row_bytes_max).unwrap_or(0));
         }
     }
 

@@ -237,8 +237,8 @@ impl Index {
     /// Plans one step of a search, after opening and extending the index if necessary. `covered` holds the log indexes
     /// of the search's range that the history has.
     ///
-    /// A step searches one *part*: the indexed range that contains the search's starting point. Also returns the range
-    /// beyond that part, which is left for later steps.
+    /// A step searches only the indexed range that contains the search's starting point. Also returns the range
+    /// beyond it, which is left for later steps.
     fn plan(
         &self,
         open_index: &mut Option<OpenIndex>,
@@ -283,14 +283,14 @@ impl Index {
         let from = covered.first().map_or(0, |(from, _)| from);
         let through = covered.last().map_or(0, |(_, through)| through);
         let start = if search.newest_first { through } else { from };
-        let Some((part_from, part_through)) = index.manifest.indexed.range_containing(start) else {
+        let Some((indexed_from, indexed_through)) = index.manifest.indexed.range_containing(start) else {
             return Ok((SearchPlan::Scan(covered.clone()), None));
         };
-        let beyond = Ranges::of(from, through).without(&Ranges::of(part_from, part_through));
+        let beyond = Ranges::of(from, through).without(&Ranges::of(indexed_from, indexed_through));
 
-        // Narrow the part to the search's times, and then look up the terms.
+        // Narrow the range to the search's times, and then look up the terms.
         let (earliest, latest) = postings::range_of_times(&index.database, search.times)?;
-        let covered = covered.within(part_from.max(earliest), part_through.min(latest));
+        let covered = covered.within(indexed_from.max(earliest), indexed_through.min(latest));
         let plan = match covered.first().zip(covered.last()) {
             Some(((from, _), (_, through))) if !search.terms.is_empty() => {
                 let (indexes, rest) = postings::find(&index.database, search, (from, through))?;

@@ -102,7 +102,7 @@ impl RareMetadata {
     }
 }
 
-/// One or more rows that were written together. The database stores a large block as several numbered *parts*.
+/// One or more rows that were written together. The database stores a large block as several numbered *chunks*.
 struct Block {
     /// The index of the row before this block in the same table.
     previous: Option<LogIndex>,
@@ -313,7 +313,7 @@ impl OldDatabase {
     ) -> Result<(), StoreError> {
         let mut check = |key: &[u8], value: &[u8]| {
             let row = match parse_block_key(key) {
-                Some((first, part)) => format!("{} row {first} part {part}", char::from(table)),
+                Some((first, chunk)) => format!("{} row {first} part {chunk}", char::from(table)),
                 None => String::from_utf8_lossy(key).into_owned(),
             };
             // The header is the format version (1 byte) and the checksum (4 bytes).
@@ -383,31 +383,31 @@ impl OldDatabase {
         keep_from: LogIndex,
         mut visit: impl FnMut(Block) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        // The block that is being assembled from its parts: its first row, the number of its next part, and its number
-        // of parts. The block is complete when the last two are equal, as they are initially.
-        let (mut block_start, mut next_part, mut part_count) = (0, 0, 0);
+        // The block that is being assembled from its chunks: its first row, the number of its next chunk, and its
+        // number of chunks. The block is complete when the last two are equal, as they are initially.
+        let (mut block_start, mut next_chunk, mut chunk_count) = (0, 0, 0);
         let mut bytes = Vec::new();
 
         self.scan(table, |row, key, body| {
             let unreadable = || self.corrupt(row, UNREADABLE);
-            let (first, part) = parse_block_key(key).ok_or_else(unreadable)?;
-            let (parts, body) = body.split_first_chunk().ok_or_else(unreadable)?;
-            let parts = u16::from_le_bytes(*parts);
-            // A block of several parts has a single row.
-            if parts > 1 && first < keep_from {
+            let (first, chunk) = parse_block_key(key).ok_or_else(unreadable)?;
+            let (chunks, body) = body.split_first_chunk().ok_or_else(unreadable)?;
+            let chunks = u16::from_le_bytes(*chunks);
+            // A block of several chunks has a single row.
+            if chunks > 1 && first < keep_from {
                 return Ok(());
             }
 
-            if next_part == part_count {
-                (block_start, next_part, part_count) = (first, 0, parts);
+            if next_chunk == chunk_count {
+                (block_start, next_chunk, chunk_count) = (first, 0, chunks);
                 bytes.clear();
             }
-            if (block_start, next_part, part_count) != (first, part, parts) {
+            if (block_start, next_chunk, chunk_count) != (first, chunk, chunks) {
                 return Err(self.corrupt(row, MISSING));
             }
-            next_part += 1;
+            next_chunk += 1;
             bytes.extend_from_slice(body);
-            if next_part < part_count {
+            if next_chunk < chunk_count {
                 return Ok(());
             }
 
@@ -506,8 +506,8 @@ fn append_rows(dir: &dyn StoreDir, log: &mut Log, rows: &[LogRow]) -> Result<(),
     log.write(dir, with_metadata, committed, last_id, rows)
 }
 
-/// Splits a block's key into its first row's index and the part's number.
+/// Splits a block's key into its first row's index and the chunk's number.
 fn parse_block_key(key: &[u8]) -> Option<(LogIndex, u16)> {
-    let (first, part) = key.get(1..)?.split_first_chunk()?;
-    Some((u64::from_be_bytes(*first), u16::from_be_bytes(part.try_into().ok()?)))
+    let (first, chunk) = key.get(1..)?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*first), u16::from_be_bytes(chunk.try_into().ok()?)))
 }

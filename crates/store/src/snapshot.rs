@@ -1,6 +1,6 @@
 //! Writes and reads snapshot files, which are named `snapshots/<index>.snap`.
 //!
-//! A file has three parts, in which all integers are little-endian and all checksums are CRC32C:
+//! A file has three kinds of section, in which all integers are little-endian and all checksums are CRC32C:
 //!
 //! 1. The header consists of `KYRMSNAP`, a 1-byte format version, a 4-byte length, the snapshot's metadata and a 4-byte
 //!    checksum.

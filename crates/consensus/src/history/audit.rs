@@ -9,7 +9,7 @@ use keyrum_types::{LogIndex, UnixMillis};
 use crate::group::Group;
 use crate::group::config::StopReason;
 use crate::history::HistoryEntry;
-use crate::history::rows::PEER_PART_BYTES;
+use crate::history::rows::PEER_CHUNK_BYTES;
 
 /// The result of scanning a part of the history for the requests that one node received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,22 +32,22 @@ impl Group {
     /// are lost only once every peer has responded, and the batch is marked as blocked until then.
     pub async fn audit_batch_after(&self, after: LogIndex, wait_for_peers: bool) -> Result<AuditBatch, StopReason> {
         let first_index = after + 1;
-        let mut part = self.inner.history_part(first_index, PEER_PART_BYTES).await.map_err(StopReason)?;
+        let mut chunk = self.inner.history_chunk(first_index, PEER_CHUNK_BYTES).await.map_err(StopReason)?;
         let mut lost = None;
 
         // If this node's history has a gap at `first_index`, query the peers for it.
-        if part.begins > first_index {
-            let fetched = self.inner.history_from_peers(first_index, part.begins - 1, None).await;
+        if chunk.begins > first_index {
+            let fetched = self.inner.history_from_peers(first_index, chunk.begins - 1, None).await;
             if !fetched.is_final && wait_for_peers {
                 return Ok(AuditBatch { through: after, is_blocked: true, ..AuditBatch::default() });
             }
             // Continue with the peers' entries if they have any, and otherwise with the local ones after the gap.
-            part = fetched.part.unwrap_or(part);
-            lost = (part.begins > first_index).then_some((first_index, part.begins));
+            chunk = fetched.chunk.unwrap_or(chunk);
+            lost = (chunk.begins > first_index).then_some((first_index, chunk.begins));
         }
 
-        let mut batch = AuditBatch { entries: Vec::new(), through: part.through.max(after), is_blocked: false, lost };
-        for row in part.rows {
+        let mut batch = AuditBatch { entries: Vec::new(), through: chunk.through.max(after), is_blocked: false, lost };
+        for row in chunk.rows {
             let entry = HistoryEntry::from_row_if_received_by(&row.into(), Some(self.node()))
                 .map_err(|error| StopReason(error.to_string()))?;
             batch.entries.extend(entry);

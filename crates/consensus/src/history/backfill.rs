@@ -75,12 +75,12 @@ async fn fill_gaps(inner: &Inner, lost: &mut Ranges) -> bool {
             }
 
             // The first index of the gap that any peer has, or the index after the gap if none has any.
-            let available_from = fetched.part.as_ref().map_or(through + 1, |part| part.begins);
-            if let Some(part) = fetched.part.filter(|_| available_from == next) {
+            let available_from = fetched.chunk.as_ref().map_or(through + 1, |chunk| chunk.begins);
+            if let Some(chunk) = fetched.chunk.filter(|_| available_from == next) {
                 CodeProbe::HistoryGapFilled.hit();
-                patch.range = Some((from, part.through));
-                patch.rows.extend(part.rows.into_iter().map(LogRow::from));
-                next = part.through + 1;
+                patch.range = Some((from, chunk.through));
+                patch.rows.extend(chunk.rows.into_iter().map(LogRow::from));
+                next = chunk.through + 1;
                 continue;
             }
 

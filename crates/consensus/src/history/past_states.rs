@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::HistoryEntry;
 use super::replay_bases::{Base, ReplayBases};
-use super::rows::PartRow;
+use super::rows::ChunkRow;
 use crate::group::Group;
 
 /// How many writes up to the requested index are returned, and how many after it.
@@ -71,7 +71,7 @@ impl Window {
     }
 
     /// Replays the next rows. Returns `None` if one is corrupt, or the deadline passes.
-    fn add(mut self, rows: Vec<PartRow>, deadline: Instant) -> Option<Self> {
+    fn add(mut self, rows: Vec<ChunkRow>, deadline: Instant) -> Option<Self> {
         // A state that is kept makes the next event copy what it changes.
         let earlier_count = rows.partition_point(|row| row.index <= self.index);
         let first_kept = earlier_count.saturating_sub(EARLIER_MAX);
@@ -135,13 +135,13 @@ impl Group {
         let mut window = Window::new(&base, index);
         let mut next = base.index + 1;
         while next <= newest && !window.is_full() {
-            let part = self.history_part(next).await.ok()?;
+            let chunk = self.history_chunk(next).await.ok()?;
             let is_rewound = shared.live().bases.as_ref().is_none_or(|current| !current.has_history_of(&bases));
-            if is_rewound || part.begins > next || part.through < next {
+            if is_rewound || chunk.begins > next || chunk.through < next {
                 return None;
             }
-            next = part.through + 1;
-            window = self.inner.world.blocking.run(move || window.add(part.rows, deadline)).await?;
+            next = chunk.through + 1;
+            window = self.inner.world.blocking.run(move || window.add(chunk.rows, deadline)).await?;
         }
         Some(window.finish())
     }

@@ -1,7 +1,7 @@
 //! Reads a node's event history as undecoded rows, for its peers and for verification, and fetches rows from peers.
 //!
 //! The history has one *row* for each applied log entry that caused events, and may have gaps. It is transferred in
-//! *parts*: each part holds all rows of one range of log indexes, and is small enough for one response.
+//! *chunks*: each chunk holds all rows of one range of log indexes, and is small enough for one response.
 
 use std::time::Duration;
 
@@ -15,37 +15,37 @@ use tokio::time::Instant;
 use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
 
-/// A part for a peer ends once it has this many bytes, so that it does not hold up other requests on a slow link.
-pub(crate) const PEER_PART_BYTES: usize = 64 << 10;
-/// A part for an operator ends once it has this many bytes.
-const OPERATOR_PART_BYTES: usize = 2 << 20;
-/// How long a peer on a fast link may take to send a part.
+/// A chunk for a peer ends once it has this many bytes, so that it does not hold up other requests on a slow link.
+pub(crate) const PEER_CHUNK_BYTES: usize = 64 << 10;
+/// A chunk for an operator ends once it has this many bytes.
+const OPERATOR_CHUNK_BYTES: usize = 2 << 20;
+/// How long a peer on a fast link may take to send a chunk.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The rows of one contiguous range of a node's history. Peers of all versions exchange this type.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct HistoryPart {
+pub struct HistoryChunk {
     /// The log index from which the node has the history. If it is after the requested index, the entries in between
     /// are missing.
     pub begins: LogIndex,
-    /// The part has every row through this index. It is before the requested index if the node has not applied that
+    /// The chunk has every row through this index. It is before the requested index if the node has not applied that
     /// entry yet.
     pub through: LogIndex,
     /// The rows, in ascending order.
-    pub rows: Vec<PartRow>,
+    pub rows: Vec<ChunkRow>,
 }
 
 /// A row as it is stored. Its secrets are encrypted under the Region's domain key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartRow {
+pub struct ChunkRow {
     /// Its log index.
     pub index: LogIndex,
     #[serde(with = "byte_string")]
     bytes: Vec<u8>,
 }
 
-impl From<PartRow> for LogRow {
-    fn from(row: PartRow) -> Self {
+impl From<ChunkRow> for LogRow {
+    fn from(row: ChunkRow) -> Self {
         Self { index: row.index, bytes: row.bytes.into() }
     }
 }
@@ -63,9 +63,9 @@ pub struct Checkpoint {
 
 /// The result of querying the peers for a range of the history that this node lacks.
 pub(crate) struct FetchedHistory {
-    /// The part that begins earliest, clipped to the range.
-    pub(crate) part: Option<HistoryPart>,
-    /// Whether every peer responded and had applied the start of the range. If so, none has anything before `part`.
+    /// The chunk that begins earliest, clipped to the range.
+    pub(crate) chunk: Option<HistoryChunk>,
+    /// Whether every peer responded and had applied the start of the range. If so, none has anything before `chunk`.
     pub(crate) is_final: bool,
     /// The peer that had the start of the range, and how long it took to respond.
     pub(crate) source: Option<(NodeId, Duration)>,
@@ -73,8 +73,8 @@ pub(crate) struct FetchedHistory {
 
 impl Group {
     /// Returns as much of this node's history, starting at the log index `from`, as fits in one response.
-    pub async fn history_part(&self, from: LogIndex) -> Result<HistoryPart, StopReason> {
-        self.inner.history_part(from, OPERATOR_PART_BYTES).await.map_err(StopReason)
+    pub async fn history_chunk(&self, from: LogIndex) -> Result<HistoryChunk, StopReason> {
+        self.inner.history_chunk(from, OPERATOR_CHUNK_BYTES).await.map_err(StopReason)
     }
 
     /// Returns the fingerprints of the current state, once the history has reached it.
@@ -97,9 +97,9 @@ impl Group {
 }
 
 impl Inner {
-    /// Returns the next gapless part of this node's history at or after `from`. The part ends once it has `bytes_max`
+    /// Returns the next gapless chunk of this node's history at or after `from`. The chunk ends once it has `bytes_max`
     /// bytes.
-    pub(crate) async fn history_part(&self, from: LogIndex, bytes_max: usize) -> Result<HistoryPart, String> {
+    pub(crate) async fn history_chunk(&self, from: LogIndex, bytes_max: usize) -> Result<HistoryChunk, String> {
         // Read the applied index before the rows, so that all rows through that index are already stored.
         let applied = *self.shared.applied.borrow();
 
@@ -116,7 +116,7 @@ impl Inner {
             let mut through = end.min(applied);
             store.visit_history((from.max(begins), through), &mut |row| {
                 bytes += row.bytes.len();
-                rows.push(PartRow { index: row.index, bytes: row.bytes.to_vec() });
+                rows.push(ChunkRow { index: row.index, bytes: row.bytes.to_vec() });
                 let is_full = bytes >= bytes_max;
                 if is_full {
                     through = row.index;
@@ -126,7 +126,7 @@ impl Inner {
 
             // Rows may have been trimmed meanwhile.
             let begins = begins.max(store.history_begins());
-            Ok::<_, StoreError>(HistoryPart { begins, through, rows })
+            Ok::<_, StoreError>(HistoryChunk { begins, through, rows })
         };
         self.read_history(read).await.map_err(|error| error.to_string())
     }
@@ -145,37 +145,38 @@ impl Inner {
 
         // A new node learns the members only from its first snapshot, so an empty member list does not make the result
         // final.
-        let mut fetched = FetchedHistory { part: None, is_final: !members.is_empty(), source: None };
+        let mut fetched = FetchedHistory { chunk: None, is_final: !members.is_empty(), source: None };
         for node in members.into_iter().filter(|node| *node != self.config.node) {
             let peer = self.directory.request_client(node);
             let sent_at = Instant::now();
             let mut timeout = self.directory.history_timeouts.get(node);
-            let part: Result<HistoryPart, _> = peer.call(RpcKind::History, &from, timeout.at_least(PEER_TIMEOUT)).await;
-            if part.is_ok() {
+            let chunk: Result<HistoryChunk, _> =
+                peer.call(RpcKind::History, &from, timeout.at_least(PEER_TIMEOUT)).await;
+            if chunk.is_ok() {
                 timeout.record_success(sent_at.elapsed());
-            } else if let Some(waited) = part.as_ref().err().and_then(|error| error.timed_out_after()) {
+            } else if let Some(waited) = chunk.as_ref().err().and_then(|error| error.timed_out_after()) {
                 timeout.record_timeout(waited);
             }
             self.directory.history_timeouts.set(node, timeout);
 
             // A peer that does not respond, or has not applied `from` yet, may have the range later.
-            let Some(mut part) = part.ok().filter(|part| part.through >= from) else {
+            let Some(mut chunk) = chunk.ok().filter(|chunk| chunk.through >= from) else {
                 fetched.is_final = false;
                 continue;
             };
 
-            // Clip the part to the requested range.
-            part.begins = part.begins.max(from);
-            part.through = part.through.min(through);
-            part.rows.retain(|row| (part.begins..=part.through).contains(&row.index));
-            if part.begins == from {
-                return FetchedHistory { part: Some(part), is_final: true, source: Some((node, sent_at.elapsed())) };
+            // Clip the chunk to the requested range.
+            chunk.begins = chunk.begins.max(from);
+            chunk.through = chunk.through.min(through);
+            chunk.rows.retain(|row| (chunk.begins..=chunk.through).contains(&row.index));
+            if chunk.begins == from {
+                return FetchedHistory { chunk: Some(chunk), is_final: true, source: Some((node, sent_at.elapsed())) };
             }
 
-            // This peer lacks the start of the range. Keep its part if no other peer's part begins earlier.
-            let is_earliest = fetched.part.as_ref().is_none_or(|best| part.begins < best.begins);
-            if part.begins <= part.through && is_earliest {
-                fetched.part = Some(part);
+            // This peer lacks the start of the range. Keep its chunk if no other peer's chunk begins earlier.
+            let is_earliest = fetched.chunk.as_ref().is_none_or(|best| chunk.begins < best.begins);
+            if chunk.begins <= chunk.through && is_earliest {
+                fetched.chunk = Some(chunk);
             }
         }
         fetched

@@ -76,7 +76,7 @@ pub struct HistoryMatches<T> {
 /// Describes which parts of its Region's history a node has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryStatus {
-    /// The first and the last log index of each part that the node has.
+    /// The first and the last log index of each range that the node has.
     pub ranges: Vec<IndexRange>,
     /// The last entry that the node has applied.
     pub through: LogIndex,

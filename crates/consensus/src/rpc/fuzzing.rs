@@ -16,7 +16,7 @@ use crate::rpc::query::{Query, QueryResponse};
 use crate::snapshot::SnapshotHeader;
 use crate::snapshot::transfer::{Piece, TransferHeader};
 use crate::state_machine::digest_check::DigestResponse;
-use crate::{Delivery, HistoryEntry, HistoryPart, IdentityProgress, Receipt};
+use crate::{Delivery, HistoryChunk, HistoryEntry, IdentityProgress, Receipt};
 
 /// Decodes `bytes` as each of those types, and discards the results.
 pub fn decode_as_every_type(bytes: &[u8]) {
@@ -26,7 +26,7 @@ pub fn decode_as_every_type(bytes: &[u8]) {
     decode_with!(
         codec: Handshake, PresenceRequest, PresenceResponse, MembershipChange, MembershipResponse, BTreeSet<NodeId>,
         (EncodedProposal, String), ProposeResponse, Query, QueryResponse, DigestResponse, Option<SealedMaterial>,
-        (TransferHeader, bool), Piece, SnapshotHeader, HistoryPart, Delivery, Receipt, IdentityProgress
+        (TransferHeader, bool), Piece, SnapshotHeader, HistoryChunk, Delivery, Receipt, IdentityProgress
     );
     decode_with!(
         format: Entry, AppendEntriesRequest<TypeConfig>, AppendResponse, VoteRequest<TypeConfig>,

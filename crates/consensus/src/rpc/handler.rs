@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::group::{Group, Inner};
-use crate::history::rows::PEER_PART_BYTES;
+use crate::history::rows::PEER_CHUNK_BYTES;
 use crate::multi_region::rpc;
 use crate::propose::ProposeResponse;
 use crate::raft::format;
@@ -125,14 +125,14 @@ async fn handle_rpc(
             Ok(codec::encode(&digest_at(&inner, index).await))
         }
         RpcKind::ChangeMembership => {
-            // Only a change with a precondition has a second part.
+            // Only a change with a precondition has a second value.
             let unconditional = decode_request(body).map(|change| (change, None));
             let (change, checked) = unconditional.or_else(|_| decode_request(body))?;
             let group = Group { inner: inner.clone() };
             Ok(codec::encode(&group.change_membership_as_leader(change, checked).await))
         }
         RpcKind::SupportedFeatureLevel => Ok(codec::encode(&inner.supported_feature_level())),
-        RpcKind::History => Ok(codec::encode(&inner.history_part(decode_request(body)?, PEER_PART_BYTES).await?)),
+        RpcKind::History => Ok(codec::encode(&inner.history_chunk(decode_request(body)?, PEER_CHUNK_BYTES).await?)),
         RpcKind::DomainKey => {
             let version: u32 = decode_request(body)?;
             let wrapped = inner.remote_regions.receiver().and_then(|receiver| receiver.domain_key(version));

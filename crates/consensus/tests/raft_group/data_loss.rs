@@ -71,8 +71,8 @@ async fn a_follower_on_an_older_disk_is_notified_and_stops() {
     cluster.replace_disk(node, copy);
     groups[follower_index] = cluster.start(node).await;
     let reason = wait_for_stop_reason(&groups[follower_index]).await;
-    for part in [&format!("the data of node {node} is older than the node"), "another id"] {
-        assert!(reason.contains(part), "{reason}");
+    for phrase in [&format!("the data of node {node} is older than the node"), "another id"] {
+        assert!(reason.contains(phrase), "{reason}");
     }
     assert_eq!(groups[follower_index].status().role, Role::Stopped);
     create_key(&groups[leader_index], 2).await.unwrap();
@@ -144,8 +144,8 @@ async fn a_node_with_entries_that_its_leader_lost_stops_and_keeps_them() {
 
     let second = cluster.start(2).await;
     let reason = wait_for_stop_reason(&second).await;
-    for part in ["node 2 has applied", "keep a copy of its directory"] {
-        assert!(reason.contains(part), "{reason}");
+    for phrase in ["node 2 has applied", "keep a copy of its directory"] {
+        assert!(reason.contains(phrase), "{reason}");
     }
     assert!(has_key(&second.state(), 9), "node 2 discarded the entries that only it has");
     create_key(&others[1], 10).await.unwrap();

@@ -467,8 +467,8 @@ async fn a_node_with_another_domain_key_does_not_join() {
     let groups = cluster.start_all().await;
     create_key(&groups[0], 1).await.unwrap();
     let assert_names_both_keys = |message: &str| {
-        for part in ["key-of-4", "0707070707070707", "0808080808080808"] {
-            assert!(message.contains(part), "{part} is not in: {message}");
+        for phrase in ["key-of-4", "0707070707070707", "0808080808080808"] {
+            assert!(message.contains(phrase), "{phrase} is not in: {message}");
         }
     };
     // A node with the wrong key fails to start if it reaches a peer.

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use keyrum_consensus::{Checkpoint, HistoryEntry, PartRow};
+use keyrum_consensus::{Checkpoint, ChunkRow, HistoryEntry};
 use keyrum_peers::NodeName;
 use keyrum_state::{KeyRef, Replay};
 use keyrum_store::{IndexRange, Ranges};
@@ -171,7 +171,7 @@ async fn read_batch(
     sources: &mut [HistorySource],
     from: LogIndex,
     report: &mut Verification,
-) -> Option<(LogIndex, Vec<PartRow>)> {
+) -> Option<(LogIndex, Vec<ChunkRow>)> {
     // The batch ends where the set of nodes that have the rows changes.
     let boundaries = sources.iter().filter_map(|source| source.available.within(from, LogIndex::MAX).first());
     let mut through = boundaries.map(|(start, end)| if start > from { start - 1 } else { end }).min()?;
@@ -211,8 +211,8 @@ async fn read_batch(
 
 /// Returns the rows that most nodes have, and reports only each node's first difference from them. Returns `None` if
 /// there are no batches.
-fn compare_batches(batches: &[(NodeName, Vec<PartRow>)], report: &mut Verification) -> Option<Vec<PartRow>> {
-    let votes = |rows: &Vec<PartRow>| batches.iter().filter(|(_, other)| other == rows).count();
+fn compare_batches(batches: &[(NodeName, Vec<ChunkRow>)], report: &mut Verification) -> Option<Vec<ChunkRow>> {
+    let votes = |rows: &Vec<ChunkRow>| batches.iter().filter(|(_, other)| other == rows).count();
     let (reference_node, reference_rows) = batches.iter().min_by_key(|(_, rows)| std::cmp::Reverse(votes(rows)))?;
     for (name, rows) in batches {
         if let Some((index, description)) = first_difference(rows, reference_rows)
@@ -230,9 +230,9 @@ fn compare_batches(batches: &[(NodeName, Vec<PartRow>)], report: &mut Verificati
 }
 
 /// Returns the first log index at which `rows` differ from `reference`, and a description of the difference.
-fn first_difference(rows: &[PartRow], reference: &[PartRow]) -> Option<(LogIndex, String)> {
-    let decode = |row: &PartRow| HistoryEntry::from_row(&row.clone().into()).ok();
-    let command = |row: &PartRow| decode(row).map_or_else(|| "an unreadable entry".to_owned(), |entry| entry.command);
+fn first_difference(rows: &[ChunkRow], reference: &[ChunkRow]) -> Option<(LogIndex, String)> {
+    let decode = |row: &ChunkRow| HistoryEntry::from_row(&row.clone().into()).ok();
+    let command = |row: &ChunkRow| decode(row).map_or_else(|| "an unreadable entry".to_owned(), |entry| entry.command);
     (0..rows.len().max(reference.len())).find_map(|position| match (rows.get(position), reference.get(position)) {
         (Some(own_row), Some(other)) if own_row.index == other.index => {
             let is_same = own_row == other || decode(own_row).is_some_and(|own_row| Some(own_row) == decode(other));
@@ -285,7 +285,7 @@ impl Replayer {
     }
 
     /// Applies the events of one row to the replayed state.
-    fn apply_row(&mut self, row: PartRow, report: &mut Verification) {
+    fn apply_row(&mut self, row: ChunkRow, report: &mut Verification) {
         let index = row.index;
         if let Some(before) = index.checked_sub(1) {
             self.advance_to(before, report);

@@ -49,7 +49,7 @@ impl Redefinition<'_> {
     /// Returns the entry with which an absent stack keeps the resource and its provenance.
     pub(super) fn entry_of_absent_owner(&self, catalog: &Catalog) -> Option<StackResource> {
         let root = self.absent_owner(catalog)?;
-        Some(StackResource { root: Some(root.clone()), parts: self.earlier.parts.clone(), ..self.wanted.clone() })
+        Some(StackResource { root: Some(root.clone()), details: self.earlier.details.clone(), ..self.wanted.clone() })
     }
 
     pub(super) fn check_update(

@@ -169,7 +169,7 @@ impl Inventory {
                 entry = kept.added_to(resource.clone());
             } else {
                 let edits = baseline.edits(CanonicalName::of_arn(&resource.arn).as_str());
-                entry.parts.retain(|setting| resource.parts.contains(setting) || !edits.has(setting));
+                entry.details.retain(|setting| resource.details.contains(setting) || !edits.has(setting));
             }
             self.entries.insert(entry);
         }

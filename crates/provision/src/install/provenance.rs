@@ -97,7 +97,7 @@ pub(super) fn is_unread(companion: &str, catalog: &Catalog) -> bool {
 
 /// What the inventory knows about the origin of one resource's contents.
 ///
-/// The stored format has one set for all fields, [`StackResource::parts`].
+/// The stored format has one set for all fields, [`StackResource::details`].
 #[derive(Default)]
 pub(super) struct Provenance {
     /// The settings that a template has set, now or earlier.
@@ -112,7 +112,7 @@ impl Provenance {
     /// Reads the provenance in an entry of the inventory.
     pub(super) fn of(entry: &StackResource) -> Self {
         let mut provenance = Self::default();
-        for name in &entry.parts {
+        for name in &entry.details {
             match name.strip_prefix(UNIQUE_ID_PREFIX) {
                 Some(id) => provenance.unique_ids.insert(id.to_owned()),
                 None if name.starts_with(COMPANION_PREFIX) => provenance.companions.insert(name.clone()),
@@ -124,9 +124,9 @@ impl Provenance {
 
     /// Returns `entry` with this provenance in addition to its own.
     pub(super) fn added_to(self, mut entry: StackResource) -> StackResource {
-        entry.parts.extend(self.settings);
-        entry.parts.extend(self.companions);
-        entry.parts.extend(self.unique_ids.iter().map(|id| format!("{UNIQUE_ID_PREFIX}{id}")));
+        entry.details.extend(self.settings);
+        entry.details.extend(self.companions);
+        entry.details.extend(self.unique_ids.iter().map(|id| format!("{UNIQUE_ID_PREFIX}{id}")));
         entry
     }
 }

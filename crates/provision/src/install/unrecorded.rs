@@ -84,7 +84,7 @@ impl Seeded {
         let mut is_complete = true;
         loop {
             // A page covers the log indexes up to `through`. The node has no history before `begins`.
-            let page = node.group().history_part(from).await.map_err(|error| error.to_string())?;
+            let page = node.group().history_chunk(from).await.map_err(|error| error.to_string())?;
             if page.through < from {
                 return Ok(is_complete);
             }
@@ -162,7 +162,7 @@ impl Seeded {
             found.insert(StackResource {
                 arn: arn.clone(),
                 root: source.map(|other| other.root.clone()),
-                parts: creation.settings.clone(),
+                details: creation.settings.clone(),
                 ..StackResource::default()
             });
         }
@@ -186,7 +186,7 @@ pub(super) async fn find(regions: &Regions<'_>, catalog: &Catalog, wanted: &Stac
             let kind_prefix = &id[.."AROA".len()];
             let stack = catalog.stacks.iter().find(|stack| stack.target().unique_id(kind_prefix, &arn) == id);
             let root = stack.map(|stack| stack.root_stack.clone());
-            found.insert(StackResource { arn, root, parts: settings_of(identity), ..StackResource::default() });
+            found.insert(StackResource { arn, root, details: settings_of(identity), ..StackResource::default() });
         }
     }
 

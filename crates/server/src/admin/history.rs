@@ -106,10 +106,10 @@ pub(super) async fn page(group: &Group, query: &str) -> Result<Value, AdminError
     }
 }
 
-/// Handles `POST /log/rows`. Returns the undecoded rows from a log index on, as a binary record.
+/// Handles `POST /log/rows`. Returns the undecoded rows from a log index on, in binary.
 pub(super) async fn rows(group: &Group, from: LogIndex) -> Result<Value, AdminError> {
-    let part = group.history_part(from).await;
-    Ok(recovery_body(&part.map_err(|reason| AdminError(503, reason.to_string()))?))
+    let rows = group.history_chunk(from).await;
+    Ok(recovery_body(&rows.map_err(|reason| AdminError(503, reason.to_string()))?))
 }
 
 /// Searches the history for at most [`ENTRIES_MAX`] entries, and converts them to the form that is shown to users.

@@ -32,8 +32,8 @@ proptest! {
     /// Catches a change in the fields by which `principal_id` and `principal_exists` look up an identity.
     #[test]
     fn principals_are_split_as_released(text in arn_like()) {
-        let parts: Vec<&str> = text.splitn(6, ':').collect();
-        let released = match parts[..] {
+        let fields: Vec<&str> = text.splitn(6, ':').collect();
+        let released = match fields[..] {
             [_, partition, service, region, account, resource] => {
                 Some(ArnParts { partition, service, region, account, resource })
             }

@@ -445,8 +445,8 @@ impl User {
         let account = self.account.digits();
         let account = std::str::from_utf8(&account).expect("digits are ASCII");
         let (path, name) = (&*self.path, &*self.name);
-        let parts = ["arn:", partition, ":iam::", account, ":user", path, name];
-        let rest = parts.iter().try_fold(arn, |rest, part| rest.strip_prefix(part));
+        let pieces = ["arn:", partition, ":iam::", account, ":user", path, name];
+        let rest = pieces.iter().try_fold(arn, |rest, piece| rest.strip_prefix(piece));
         rest == Some("")
     }
 }

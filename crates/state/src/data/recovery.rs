@@ -60,14 +60,14 @@ pub enum RecoveryStep {
         from: Region,
         /// The other Region's versions. Their secrets are sealed under this Region's domain key.
         versions: Vec<IdentityUpdate>,
-        /// Whether this is the first part, which discards those of an interrupted merge.
+        /// Whether this is the first batch, which discards those of an interrupted merge.
         is_first: bool,
     },
     /// Merges all staged versions of another Region at once.
     MergeStagedIdentities {
         /// The other Region.
         from: Region,
-        /// The [`revisions_checksum`](crate::recovery::revisions_checksum) of all parts.
+        /// The [`revisions_checksum`](crate::recovery::revisions_checksum) of all batches.
         checksum: u128,
     },
     /// Records that every other Region has reached this feature level.
@@ -110,13 +110,14 @@ pub(crate) struct LogLoss {
 pub(crate) struct IdentityEdits {
     /// The newest revision from before the loss that the identity includes, or `u64::MAX` once it has been deleted.
     pub(crate) base: u64,
-    /// The parts that were added, changed or removed.
-    pub(crate) parts: BTreeSet<IdentityPart>,
+    /// The attributes that were added, changed or removed.
+    pub(crate) attributes: BTreeSet<IdentityAttribute>,
 }
 
-/// A part of an identity that an operator can change separately. Stored: variants must never change their position.
+/// An attribute of an identity that an operator can change separately. Stored: variants must never change their
+/// position.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum IdentityPart {
+pub(crate) enum IdentityAttribute {
     /// An access key that was changed or removed, by ID.
     AccessKey(String),
     /// An access key that was created, by ID.

@@ -28,8 +28,10 @@ pub struct StackResource {
     pub is_retained: bool,
     /// Whether the latest templates lack the resource. Another resource may then have taken its logical ID.
     pub is_leftover: bool,
-    /// The names of the tags and policies that a template has set. An update removes no others.
-    pub parts: BTreeSet<String>,
+    /// The names of the tags and policies that a template has set. An update removes no others. Another
+    /// kind of entry keeps its contents here.
+    #[serde(rename = "parts")]
+    pub details: BTreeSet<String>,
 }
 
 impl StackResource {
@@ -136,7 +138,7 @@ impl EntryKind<'_> {
 impl StackResource {
     /// Returns what this entry describes.
     pub fn kind(&self) -> EntryKind<'_> {
-        let detail = self.parts.first().map_or("", String::as_str);
+        let detail = self.details.first().map_or("", String::as_str);
 
         // Each longer prefix is tested before the one that it extends.
         if let Some(rest) = self.arn.strip_prefix(ROLES_PREFIX)
@@ -161,14 +163,14 @@ impl StackResource {
             arn: format!("{NOTE_PREFIX}{region}:{account}:{stack}:{index:06}"),
             stack: stack.clone(),
             root: Some(root.clone()),
-            parts: [json].into(),
+            details: [json].into(),
             ..Self::default()
         }
     }
 
     /// Returns the entry for the encoded digests of a resource's properties.
     pub fn baseline_entry(resource: &str, digests: String) -> Self {
-        Self { arn: format!("{BASELINE_PREFIX}{resource}"), parts: [digests].into(), ..Self::default() }
+        Self { arn: format!("{BASELINE_PREFIX}{resource}"), details: [digests].into(), ..Self::default() }
     }
 
     /// Returns the entry that marks a resource as in doubt.

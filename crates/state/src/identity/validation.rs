@@ -124,9 +124,9 @@ fn check_account(account: &Account) -> Validation {
 /// Returns whether a text is an organization's ID, or that ID followed by a root and up to five organizational units.
 fn is_organization(path: &str) -> bool {
     let prefixes = ["o-", "r-", "ou-", "ou-", "ou-", "ou-", "ou-"];
-    let parts = path.split_terminator('/');
-    (1..=prefixes.len()).contains(&parts.clone().count())
-        && parts.zip(prefixes).all(|(part, prefix)| is_organizations_id(part, prefix))
+    let segments = path.split_terminator('/');
+    (1..=prefixes.len()).contains(&segments.clone().count())
+        && segments.zip(prefixes).all(|(segment, prefix)| is_organizations_id(segment, prefix))
 }
 
 /// Returns whether a text is an ID of AWS Organizations that starts with `prefix`.

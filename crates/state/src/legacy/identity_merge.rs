@@ -14,7 +14,7 @@ use twox_hash::XxHash3_128;
 
 use crate::codec::encoding::with_encoded;
 use crate::data::identity::{AccessKey, Identity, IdentityName, IdentityUpdate};
-use crate::data::recovery::{IdentityEdits, IdentityPart};
+use crate::data::recovery::{IdentityAttribute, IdentityEdits};
 use crate::identity::{ACCESS_KEYS_MAX, next_revision};
 use crate::recovery::log_loss;
 use crate::recovery::log_loss::REVISIONS_SKIPPED;
@@ -79,7 +79,7 @@ fn merge_one(state: &State, from: &Region, theirs: &IdentityUpdate) -> Option<(I
         (Ordering::Equal, None) => both_versions().map(|(own, theirs)| with_common_access_keys(own, &theirs)),
         // Their version is newer. After a loss here, this Region's edits are applied on top of it.
         (Ordering::Greater, _) => theirs.identity.clone().map(|theirs| match (&own, loss) {
-            (Some(own), Some(_)) => reapply_edits(own, edits.map(|edits| &edits.parts), theirs),
+            (Some(own), Some(_)) => reapply_edits(own, edits.map(|edits| &edits.attributes), theirs),
             _ => theirs,
         }),
     };
@@ -106,21 +106,21 @@ fn merge_one(state: &State, from: &Region, theirs: &IdentityUpdate) -> Option<(I
     Some((update, base_revision.max(theirs.revision)))
 }
 
-/// Returns `theirs` with the `edited` parts of `own`. An access key that is inactive in `own` stays inactive even
+/// Returns `theirs` with the `edited` attributes of `own`. An access key that is inactive in `own` stays inactive even
 /// without an edit, because a request to disable an already inactive key is not recorded as one.
-fn reapply_edits(own: &Identity, edited: Option<&BTreeSet<IdentityPart>>, theirs: Identity) -> Identity {
-    let is_edited = |part: IdentityPart| edited.is_some_and(|edited| edited.contains(&part));
+fn reapply_edits(own: &Identity, edited: Option<&BTreeSet<IdentityAttribute>>, theirs: Identity) -> Identity {
+    let is_edited = |attribute: IdentityAttribute| edited.is_some_and(|edited| edited.contains(&attribute));
     let (own, theirs) = (SplitIdentity::of(own.clone()), SplitIdentity::of(theirs));
 
     // Take the edited policies from `own`, and the rest from `theirs`. Then do the same for the access keys and the
     // settings.
     let mut policies = theirs.policies;
-    policies.retain(|name, _| !is_edited(IdentityPart::Policy(name.clone())));
+    policies.retain(|name, _| !is_edited(IdentityAttribute::Policy(name.clone())));
     let own_policies = own.policies.into_iter();
-    policies.extend(own_policies.filter(|(name, _)| is_edited(IdentityPart::Policy(name.clone()))));
+    policies.extend(own_policies.filter(|(name, _)| is_edited(IdentityAttribute::Policy(name.clone()))));
 
-    let is_new = |key: &AccessKey| is_edited(IdentityPart::NewAccessKey(key.id.clone()));
-    let is_key_edited = |key: &AccessKey| is_new(key) || is_edited(IdentityPart::AccessKey(key.id.clone()));
+    let is_new = |key: &AccessKey| is_edited(IdentityAttribute::NewAccessKey(key.id.clone()));
+    let is_key_edited = |key: &AccessKey| is_new(key) || is_edited(IdentityAttribute::AccessKey(key.id.clone()));
     // An edited access key that their version lacks was deleted there, unless it was created here.
     let survives = |key: &AccessKey| is_new(key) || theirs.keys.iter().any(|other| other.id == key.id);
     let mut keys = own.keys.clone();
@@ -132,7 +132,7 @@ fn reapply_edits(own: &Identity, edited: Option<&BTreeSet<IdentityPart>>, theirs
     keys.truncate(ACCESS_KEYS_MAX);
     keys.sort_by_key(|key| key.created);
 
-    let settings = if is_edited(IdentityPart::Settings) { own.settings } else { theirs.settings };
+    let settings = if is_edited(IdentityAttribute::Settings) { own.settings } else { theirs.settings };
     SplitIdentity { settings, keys, policies }.join()
 }
 
@@ -156,7 +156,7 @@ pub(crate) fn contents_hash(identity: &Identity) -> u64 {
     with_encoded(&identity, XxHash3_128::oneshot) as u64
 }
 
-/// Records which parts of an identity `update` is about to change, while a log loss is tracked.
+/// Records which attributes of an identity `update` is about to change, while a log loss is tracked.
 pub(crate) fn record_edit(state: &mut State, update: &IdentityUpdate) {
     if state.log_loss().is_none() {
         return;
@@ -167,12 +167,12 @@ pub(crate) fn record_edit(state: &mut State, update: &IdentityUpdate) {
         let edits = loss
             .edits
             .entry(update.name.lowercased())
-            .or_insert(IdentityEdits { base: base_revision, parts: BTreeSet::new() });
+            .or_insert(IdentityEdits { base: base_revision, attributes: BTreeSet::new() });
         match (before, update.identity.clone()) {
             // A deletion overrides every lost revision.
             (_, None) => edits.base = u64::MAX,
             (Some(before), Some(after)) => {
-                edits.parts.extend(SplitIdentity::of(before).differences(&SplitIdentity::of(after)))
+                edits.attributes.extend(SplitIdentity::of(before).differences(&SplitIdentity::of(after)))
             }
             // A creation does not override a lost version, because the identity file may have repeated it at startup.
             (None, Some(_)) => {}
@@ -186,12 +186,12 @@ pub(crate) fn record_merge(state: &mut State, name: &IdentityName, included_revi
         let edits = loss
             .edits
             .entry(name.lowercased())
-            .or_insert(IdentityEdits { base: included_revision, parts: BTreeSet::new() });
+            .or_insert(IdentityEdits { base: included_revision, attributes: BTreeSet::new() });
         edits.base = edits.base.max(included_revision);
     });
 }
 
-/// An identity, split into the parts that are merged separately.
+/// An identity, split into the attributes that are merged separately.
 struct SplitIdentity {
     /// The identity without access keys and policies.
     settings: Identity,
@@ -202,13 +202,13 @@ struct SplitIdentity {
 
 impl SplitIdentity {
     fn of(settings: Identity) -> Self {
-        let mut parts = Self { settings, keys: Vec::new(), policies: BTreeMap::new() };
-        parts.swap();
-        if let Identity::User(User { iam, .. }) | Identity::Role(Role { iam, .. }) = &mut parts.settings {
+        let mut split = Self { settings, keys: Vec::new(), policies: BTreeMap::new() };
+        split.swap();
+        if let Identity::User(User { iam, .. }) | Identity::Role(Role { iam, .. }) = &mut split.settings {
             let attached = std::mem::take(&mut iam.attached).into_iter();
-            parts.policies.extend(attached.map(|arn| (arn, "".into())));
+            split.policies.extend(attached.map(|arn| (arn, "".into())));
         }
-        parts
+        split
     }
 
     /// Reassembles the identity.
@@ -239,17 +239,20 @@ impl SplitIdentity {
         }
     }
 
-    /// Returns the parts in which a `later` version differs.
-    fn differences(&self, later: &Self) -> Vec<IdentityPart> {
-        let mut parts = Vec::from_iter((self.settings != later.settings).then_some(IdentityPart::Settings));
+    /// Returns the attributes in which a `later` version differs.
+    fn differences(&self, later: &Self) -> Vec<IdentityAttribute> {
+        let mut attributes = Vec::new();
+        if self.settings != later.settings {
+            attributes.push(IdentityAttribute::Settings);
+        }
         let created = later.keys.iter().filter(|key| self.keys.iter().all(|old| old.id != key.id));
-        parts.extend(created.map(|key| IdentityPart::NewAccessKey(key.id.clone())));
+        attributes.extend(created.map(|key| IdentityAttribute::NewAccessKey(key.id.clone())));
         for (one, other) in [(self, later), (later, self)] {
             let keys = one.keys.iter().filter(|key| !other.keys.contains(key));
-            parts.extend(keys.map(|key| IdentityPart::AccessKey(key.id.clone())));
+            attributes.extend(keys.map(|key| IdentityAttribute::AccessKey(key.id.clone())));
             let policies = one.policies.iter().filter(|(name, policy)| other.policies.get(*name) != Some(policy));
-            parts.extend(policies.map(|(name, _)| IdentityPart::Policy(name.clone())));
+            attributes.extend(policies.map(|(name, _)| IdentityAttribute::Policy(name.clone())));
         }
-        parts
+        attributes
     }
 }

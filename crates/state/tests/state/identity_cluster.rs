@@ -13,7 +13,7 @@ use crate::identity_replication::TestRegion;
 /// The index of the home Region.
 pub(crate) const HOME: usize = 0;
 
-/// The number of versions in one part of a merge. It is small, so that merges of one part and of several both occur.
+/// The number of versions in one batch of a merge. It is small, so that merges of one batch and of several both occur.
 const MERGE_BATCH: usize = 8;
 
 pub(crate) struct IdentityCluster {
@@ -139,11 +139,11 @@ impl IdentityCluster {
         }
     }
 
-    /// Stages at most this many parts of a merge. Calling only this is an interrupted reconciliation.
-    pub(crate) fn stage_merge(&mut self, source: usize, parts: usize) {
+    /// Stages at most this many batches of a merge. Calling only this is an interrupted reconciliation.
+    pub(crate) fn stage_merge(&mut self, source: usize, batches: usize) {
         let all = versions(self.state(source));
-        for (part, versions) in all.chunks(MERGE_BATCH).take(parts).enumerate() {
-            let (from, versions, is_first) = (self.name(source), versions.to_vec(), part == 0);
+        for (batch, versions) in all.chunks(MERGE_BATCH).take(batches).enumerate() {
+            let (from, versions, is_first) = (self.name(source), versions.to_vec(), batch == 0);
             self.recover(HOME, RecoveryStep::StageIdentities { from, versions, is_first });
         }
     }

@@ -176,12 +176,12 @@ fn random_sequences_reach_the_interesting_events() {
             output += &(run(&mut script, &line).join("\n") + "\n");
         }
     }
-    let count_lines_with = |parts: &[&str]| {
-        let has_all_parts = |line: &&str| parts.iter().all(|part| line.contains(part));
-        output.lines().filter(has_all_parts).count()
+    let count_lines_with = |phrases: &[&str]| {
+        let has_all_phrases = |line: &&str| phrases.iter().all(|phrase| line.contains(phrase));
+        output.lines().filter(has_all_phrases).count()
     };
     // Each row has the texts that an output line must contain, and the minimum number of such lines.
-    for (parts, at_least) in [
+    for (phrases, at_least) in [
         (&["KeyRotationStarted"][..], 10),
         (&["KeyRotated"], 10),
         (&["DefinitionApplied state=PendingImport"], 5),
@@ -192,9 +192,9 @@ fn random_sequences_reach_the_interesting_events() {
         (&["KeyDeleted"], 2),
         (&["KeyReplicated", "EXTERNAL"], 10),
     ] {
-        let times = count_lines_with(parts);
-        println!("{parts:?}: {times} times");
-        assert!(times >= at_least, "{parts:?}: {times} times");
+        let times = count_lines_with(phrases);
+        println!("{phrases:?}: {times} times");
+        assert!(times >= at_least, "{phrases:?}: {times} times");
     }
 }
 

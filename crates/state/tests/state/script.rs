@@ -454,8 +454,8 @@ impl Script {
         }
         let request = match line.option("request") {
             Some(text) => {
-                let parts: Vec<u64> = text.split('/').map(|part| part.parse().unwrap()).collect();
-                RequestId { node: parts[0], boot: parts[1], sequence: parts[2] }
+                let numbers: Vec<u64> = text.split('/').map(|number| number.parse().unwrap()).collect();
+                RequestId { node: numbers[0], boot: numbers[1], sequence: numbers[2] }
             }
             None => {
                 self.sequence += 1;

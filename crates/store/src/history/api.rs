@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use keyrum_types::LogIndex;
 
-use super::coverage::Part;
+use super::coverage::Run;
 use super::patch::Patch;
 use crate::StoreError;
 use crate::index::{Schema, Search, SearchResult};
@@ -177,7 +177,7 @@ impl Store {
 
 impl Shared {
     /// Calls `visit` with the rows of a range in ascending order, until it returns false. Each iteration reads one
-    /// *part* of the history, a patch or a gapless range of the journal, without holding the history's lock.
+    /// *run* of the history, a patch or a gapless range of the journal, without holding the history's lock.
     pub(crate) fn visit_history(
         &self,
         (mut from, through): IndexRange,
@@ -190,9 +190,9 @@ impl Shared {
         while wants_more && from <= through {
             let history = lock(&self.history);
             from = from.max(history.coverage.floor());
-            let part_end = match history.coverage.part_from(from) {
-                Part::Patch(patch) if patch.from > through => break,
-                Part::Patch(patch) => {
+            let run_end = match history.coverage.run_from(from) {
+                Run::Patch(patch) if patch.from > through => break,
+                Run::Patch(patch) => {
                     drop(history);
                     match patch.read(&*dir) {
                         Ok(rows) => {
@@ -206,8 +206,8 @@ impl Shared {
                     }
                     patch.through
                 }
-                Part::Journal((start, part_end)) => {
-                    let range = from.max(start)..=through.min(part_end);
+                Run::Journal((start, run_end)) => {
+                    let range = from.max(start)..=through.min(run_end);
                     // Copy the buffered rows, because they may be written while the journal is being read.
                     let pending: Vec<_> =
                         history.pending.iter().filter(|row| range.contains(&row.index)).cloned().collect();
@@ -227,11 +227,11 @@ impl Shared {
                         })?;
                     }
                     wants_more = wants_more && pending.into_iter().all(&mut *visit);
-                    part_end
+                    run_end
                 }
             };
 
-            let Some(next) = part_end.checked_add(1) else {
+            let Some(next) = run_end.checked_add(1) else {
                 break;
             };
             from = next;

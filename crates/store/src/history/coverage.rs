@@ -1,7 +1,7 @@
 //! Tracks which log indexes the event history covers, and where their rows are stored.
 //!
 //! Rows are appended to the history's *journal*. Installing a snapshot leaves a gap there, which *patches*, files with
-//! rows from a peer, fill later. A *part* is one patch, or one range of the journal without a gap. Rows below the
+//! rows from a peer, fill later. A *run* is one patch, or one range of the journal without a gap. Rows below the
 //! *floor* were trimmed. Ranges include their last index, `through`.
 //!
 //! The coverage is stored in three places:
@@ -29,7 +29,7 @@ use crate::ranges::{IndexRange, Ranges};
 /// The name of the value that lists the journal's ranges before `history_begins`.
 const EARLIER_RANGES: &str = "history-ranges";
 
-/// The parts of a history, and where each is stored.
+/// The runs of a history, and where each is stored.
 pub(crate) struct Coverage {
     /// The rows before this index were trimmed, and are not fetched again.
     floor: LogIndex,
@@ -44,7 +44,7 @@ pub(crate) struct Coverage {
 }
 
 /// Where the rows of a range are stored.
-pub(crate) enum Part {
+pub(crate) enum Run {
     Journal(IndexRange),
     Patch(Patch),
 }
@@ -143,8 +143,8 @@ impl Coverage {
         self.update();
     }
 
-    /// Returns the part that contains `index`, or else the next one.
-    pub(crate) fn part_from(&self, index: LogIndex) -> Part {
+    /// Returns the run that contains `index`, or else the next one.
+    pub(crate) fn run_from(&self, index: LogIndex) -> Run {
         let index = index.max(self.floor);
         let mut ranges = self.journal.as_slice().iter();
         let (journal_from, journal_through) = *ranges
@@ -152,8 +152,8 @@ impl Coverage {
             .expect("the journal always has a last range, which extends to LogIndex::MAX");
         let next_patch = self.patches.partition_point(|patch| patch.through < index);
         match self.patches.get(next_patch) {
-            Some(patch) if patch.from < journal_from => Part::Patch(*patch),
-            _ => Part::Journal((journal_from, journal_through)),
+            Some(patch) if patch.from < journal_from => Run::Patch(*patch),
+            _ => Run::Journal((journal_from, journal_through)),
         }
     }
 }

@@ -105,10 +105,10 @@ fn readable_segments(dir: &dyn StoreDir) -> Result<Vec<Segment>, StoreError> {
 
 /// Returns the floor at which the history fits its size limit, or `None` if all of it fits.
 fn floor_for_size(dir: &dyn StoreDir, budget: &Budget, segments: &[Segment], patches: &[Patch]) -> Option<LogIndex> {
-    let parts = segments.iter().map(|segment| (segment.first_index, segment.bytes));
-    let parts: Vec<_> = parts.chain(patches.iter().map(|patch| (patch.from, patch.bytes))).collect();
-    let used = parts.iter().map(|(_, bytes)| bytes).sum();
+    let runs = segments.iter().map(|segment| (segment.first_index, segment.bytes));
+    let runs: Vec<_> = runs.chain(patches.iter().map(|patch| (patch.from, patch.bytes))).collect();
+    let used = runs.iter().map(|(_, bytes)| bytes).sum();
     let latest_snapshot = snapshot::list(dir).ok().and_then(|mut all| all.pop());
     budget.refresh(latest_snapshot.and_then(|index| snapshot::bytes(dir, index)));
-    budget.history_bytes_max(Some(used)).and_then(|limit| first_index_to_keep(parts, limit))
+    budget.history_bytes_max(Some(used)).and_then(|limit| first_index_to_keep(runs, limit))
 }

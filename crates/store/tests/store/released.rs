@@ -26,9 +26,9 @@ fn fixture_rows() -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut rest = &bytes[..];
     let mut next = || {
         let (length, remainder) = rest.split_first_chunk()?;
-        let (part, remainder) = remainder.split_at(u32::from_le_bytes(*length) as usize);
+        let (field, remainder) = remainder.split_at(u32::from_le_bytes(*length) as usize);
         rest = remainder;
-        Some(part.to_vec())
+        Some(field.to_vec())
     };
     std::iter::from_fn(|| Some((next()?, next()?))).collect()
 }

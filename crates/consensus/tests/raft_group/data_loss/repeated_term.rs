@@ -76,8 +76,8 @@ async fn a_node_that_is_ahead_of_its_leader_stops_instead_of_serving_a_read() {
 
     let second = cluster.start(2).await;
     let reason = second.ready().await.expect_err("node 2 served a read without the new key").to_string();
-    for part in ["node 2 has applied", "keep a copy of its directory"] {
-        assert!(reason.contains(part), "{reason}");
+    for phrase in ["node 2 has applied", "keep a copy of its directory"] {
+        assert!(reason.contains(phrase), "{reason}");
     }
     assert!(has_key(&second.state(), LOST_KEY));
 

@@ -95,9 +95,9 @@ impl Contents {
         let count = target.len().min(self.length.saturating_sub(offset));
         let mut rest = &mut target[..count];
         while !rest.is_empty() {
-            let (part, later) = rest.split_at_mut(rest.len().min(PAGE_BYTES - offset % PAGE_BYTES));
-            self.pages[offset / PAGE_BYTES].read(offset % PAGE_BYTES, part);
-            (offset, rest) = (offset + part.len(), later);
+            let (in_page, later) = rest.split_at_mut(rest.len().min(PAGE_BYTES - offset % PAGE_BYTES));
+            self.pages[offset / PAGE_BYTES].read(offset % PAGE_BYTES, in_page);
+            (offset, rest) = (offset + in_page.len(), later);
         }
         count
     }
@@ -112,9 +112,9 @@ impl Contents {
     fn write(&mut self, mut offset: usize, mut bytes: &[u8]) {
         self.extend_to(offset + bytes.len());
         while !bytes.is_empty() {
-            let (part, later) = bytes.split_at(bytes.len().min(PAGE_BYTES - offset % PAGE_BYTES));
-            self.pages[offset / PAGE_BYTES].write(offset % PAGE_BYTES, part);
-            (offset, bytes) = (offset + part.len(), later);
+            let (in_page, later) = bytes.split_at(bytes.len().min(PAGE_BYTES - offset % PAGE_BYTES));
+            self.pages[offset / PAGE_BYTES].write(offset % PAGE_BYTES, in_page);
+            (offset, bytes) = (offset + in_page.len(), later);
         }
     }
 
