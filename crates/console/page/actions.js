@@ -5,10 +5,11 @@ import { afterReading, openKmsDialog, unchanged } from './dialog.js';
 import { fill, h } from './dom.js';
 import { encryptAndDecrypt } from './encrypt.js';
 import { date } from './format.js';
+import { listedKey } from './key-details.js';
 import { deleteMaterial, importMaterial } from './material.js';
 import { freeRegions, replicate } from './replicate.js';
-import { RequestError, kms, listAll, requestError } from './server.js';
-import { tagKeyInput } from './tags.js';
+import { RequestError, ifAllowed, kms, listAll, requestError } from './server.js';
+import { tagInput } from './tags.js';
 import { check, field } from './widgets.js';
 
 /**
@@ -53,16 +54,14 @@ const inQuotes = (text) => (text === undefined ? 'absent' : `“${text}”`);
 
 /** @param {Subject} subject */
 export function addTag(subject) {
-  const [name, value] = [tagKeyInput({ required: true }), h('input', { maxLength: 256 })];
+  const [name, value] = [tagInput('key', { required: true }), tagInput('value')];
   let confirmed = '';
   openKmsDialog({
     region: subject.region, title: 'Add a tag', verb: 'Add', done: 'Tag saved', operation: 'TagResource',
     body: [field('Key', name), field('Value', value)],
     input: () => ({ KeyId: subject.key, Tags: [{ TagKey: name.value, TagValue: value.value }] }),
     verify: async () => {
-      const current = await readTag(subject, name.value).catch((error) => {
-        if (requestError(error).code !== 'AccessDeniedException') throw error;
-      });
+      const current = await ifAllowed(readTag(subject, name.value));
       const existing = JSON.stringify([name.value, current]);
       if (current === undefined || current === value.value || existing === confirmed) return;
       confirmed = existing;
@@ -113,15 +112,6 @@ export const editRotation = ({ region, key: KeyId }) => afterReading(async (sign
   });
 });
 
-/**
- * @param {Subject} subject
- * @param {string} GrantId
- */
-export const revokeGrant = ({ region, key: KeyId }, GrantId) => openKmsDialog({
-  region, title: 'Revoke the grant?', words: 'The grantee loses the permissions that this grant gives.', verb: 'Revoke', danger: true,
-  done: 'Grant revoked', operation: 'RevokeGrant', input: () => ({ KeyId, GrantId }),
-});
-
 /** @param {Subject} subject */
 async function scheduleDeletion({ region, key: KeyId, metadata: { MultiRegionConfiguration: family } }) {
   const waitsForReplicas = family?.MultiRegionKeyType === 'PRIMARY' && family.ReplicaKeys?.length > 0;
@@ -146,6 +136,17 @@ async function scheduleDeletion({ region, key: KeyId, metadata: { MultiRegionCon
     fill(lastUse, `Cannot look up the key’s last use: ${requestError(error).message}`);
   }
 }
+
+/** @param {Subject} subject */
+const cancelDeletion = (subject) => afterReading(async (signal) => {
+  const { has_material: hasMaterial, rotating, needs_import: absent } = await listedKey(subject, signal);
+  const needsImport = !hasMaterial || (rotating && absent.length > 0);
+  openKmsDialog({
+    region: subject.region, title: 'Cancel the deletion', verb: 'Cancel deletion', done: 'Deletion canceled',
+    words: `The key remains unusable until you ${needsImport ? 'import its key material' : 'enable it'}.`,
+    operation: 'CancelKeyDeletion', input: () => ({ KeyId: subject.key }),
+  });
+});
 
 /**
  * Makes a replica the primary. The request goes to the current primary's Region.
@@ -195,10 +196,10 @@ export function menu(subject) {
     [imports && isIn('Enabled', 'Disabled'), 'Delete material', () => deleteMaterial(subject)],
     [isIn('Enabled') && rotates, 'Rotate now', plain('RotateKeyOnDemand', 'Rotate the key now', 'Rotate', 'Key rotation started',
       `After rotation, the key encrypts with new material. Data encrypted with older material can still be decrypted.${imports ? ' The key rotates to the most recently imported material.' : ''}`)],
-    [isPrimary && !isDoomed && freeRegions(metadata).length > 0, 'Replicate', () => replicate(subject)],
+    [isPrimary && isIn('Enabled') && freeRegions(metadata).length > 0, 'Replicate', () => replicate(subject)],
     [isPrimary && isIn('Enabled') && family.ReplicaKeys?.length > 0, 'Move the primary', () => movePrimary(subject)],
     [family && !isPrimary && isIn('Enabled'), 'Make primary', () => becomePrimary(subject)],
-    [isDoomed, 'Cancel deletion', plain('CancelKeyDeletion', 'Cancel the deletion', 'Cancel deletion', 'Deletion canceled', 'The key remains unusable until you enable it.')],
+    [isDoomed, 'Cancel deletion', () => cancelDeletion(subject)],
     [!isDoomed && !isIn('Updating'), 'Schedule deletion', () => scheduleDeletion(subject)],
   ];
   return actions.filter(([isOffered]) => isOffered).map(([, label, onclick]) => h('button', { type: 'button', onclick }, `${label}…`));

@@ -1,6 +1,6 @@
 // Looks up aliases before a write that depends on them.
 
-import { RequestError, kms, listAll, requestError } from './server.js';
+import { RequestError, ifAllowed, kms, listAll, requestError } from './server.js';
 
 /** The pattern of an alias in a form, where the prefix `alias/` is optional. */
 export const ALIAS = '(?!(alias/)?aws/|alias/$)[a-zA-Z0-9\\/_\\-]+';
@@ -31,9 +31,7 @@ export async function aliasTarget(region, alias) {
  * @param {string} alias
  */
 export async function requireUnused(region, alias) {
-  const target = await aliasTarget(region, alias).catch((error) => {
-    // An identity that may not look up aliases may still create keys.
-    if (requestError(error).code !== 'AccessDeniedException') throw error;
-  });
+  // An identity that may not look up aliases may still create keys.
+  const target = await ifAllowed(aliasTarget(region, alias));
   if (target) throw new RequestError(`${alias} already exists in ${region}, and refers to the key ${target}. Nothing was created. Choose another alias.`, 'AliasExists');
 }

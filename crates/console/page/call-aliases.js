@@ -1,7 +1,7 @@
 // Finds the aliases of the keys on the Calls page. A call records only its key's ID, so these are the current aliases.
 
 import { show } from './server.js';
-import { cluster, regionNames, subscribe, unavailable } from './store.js';
+import { cluster, subscribe, unavailable } from './store.js';
 
 /** @import { KeysPage } from './search.js' */
 
@@ -21,19 +21,6 @@ const [PAUSE_MS, PAUSE_FACTOR] = [400, 4];
 async function keysIn(region, query, signal) {
   if (unavailable(region)) return undefined;
   return show('keys', { region, ...query }, signal).then(({ keys }) => keys, () => undefined);
-}
-
-/**
- * Returns the IDs of the keys, in any Region, that have an alias with this text.
- * @param {string} text
- * @param {AbortSignal} signal
- * @returns {Promise<string[]>}
- */
-export async function idsByAlias(text, signal) {
-  const wanted = text.toLowerCase().replace(/^arn:.*:alias\//, 'alias/');
-  const pages = await Promise.all(regionNames().map((region) => keysIn(region, { search: text, sort: 'key' }, signal)));
-  const keys = pages.flatMap((page) => page ?? []).filter(({ aliases }) => aliases.some((/** @type {string} */ alias) => alias.toLowerCase().includes(wanted)));
-  return [...new Set(keys.map(({ id }) => id))];
 }
 
 /**

@@ -1,78 +1,22 @@
 // The Calls page: the latest requests of all clients, as they arrive. A call has one line, which opens its details.
 
-import { followAliases, idsByAlias } from './call-aliases.js';
+import { followAliases } from './call-aliases.js';
+import { callFacts, failureDetails, isDenied, messageOf, viewOf } from './call-details.js';
 import { fill, h, setText } from './dom.js';
 import { clock, count, duration, many } from './format.js';
 import { saveParameters } from './route.js';
 import { emptyRow, table } from './search.js';
-import { follow, requestError, show } from './server.js';
+import { follow, requestError } from './server.js';
 import { regionNames, subscribe } from './store.js';
-import { explanation, whatIfAddress } from './whatif.js';
-import { facts } from './widgets.js';
 
 /** @import { Part } from './dom.js' */
 /** @import { Route } from './route.js' */
 
 const ROWS_MAX = 200;
 
-const HEADINGS = ['Time', 'Region', 'Operation', 'Key', 'Principal', 'Result', 'Latency', 'Details'];
+const HEADINGS = ['Call', 'Time', 'Region', 'Operation', 'Key', 'Principal', 'Result', 'Latency', 'Details'];
 
 const RESULTS = [['', 'All results'], ['ok', 'Succeeded'], ['failed', 'Failed'], ['denied', 'Denied']];
-
-const STALE = 'This call read a state that can lack recent writes. What if evaluates the current state, so its verdict can differ.';
-
-/**
- * Returns how the node read the state for a call.
- * @param {any} call
- */
-const view = (call) => (call.lag ? 'old state of a lag' : call.read_mode);
-
-/** @param {any} call */
-const isDenied = (call) => call.error === 'AccessDeniedException' && !call.fault;
-
-/** @param {any} call */
-const messageOf = (call) => (call.fault ? `Injected by fault ${call.fault}. ${call.message}` : call.message);
-
-/** Returns the parts of a call that its line omits or shortens. @param {any} call */
-const callFacts = (call) => facts([
-  ['Time', clock(call.at_ms, true)], ['Key', call.key], ['Destination key', call.destination_key], ['Principal', call.principal],
-  ['Role', call.undeclared_role && 'Undeclared role: no IAM policy limits it'], ['Through', call.via_service], ['For', call.source_arn],
-  ['Read mode', view(call)], ['User agent', call.agent], ['Error', call.error && `${call.error}: ${messageOf(call)}`],
-]);
-
-/**
- * Returns the explanation of a denied call.
- * @param {any} call
- * @param {string[]} rerunLines What its reruns have shown. They omit the advice that would undo a write.
- */
-async function denial(call, rerunLines) {
-  // The explanation is recorded after the response, and so perhaps after the row was drawn.
-  call.why ??= (await show('calls', { number: call.number })).calls[0]?.why;
-  const advice = call.why?.advice.filter((/** @type {string} */ line) => rerunLines.length === 0 || rerunLines.includes(line));
-  return [
-    call.read_mode === 'eventual' && h('p', { class: 'note' }, STALE),
-    call.why ? explanation({ ...call.why, advice }) : h('p', { class: 'soft' }, 'No explanation was recorded, because too many calls were denied at the same time.'),
-    // Without the recorded request, What if would evaluate a different one.
-    call.why?.question && h('a', { class: 'button', href: whatIfAddress(call.region, call.why.question) }, 'Ask what if'),
-  ];
-}
-
-/**
- * Shows and returns what reruns of a failed call have found. Only a test cluster reruns calls, and only its recent ones.
- * @param {HTMLElement} target
- * @param {any} call
- */
-async function showReruns(target, call) {
-  try {
-    /** @type {{ lines: string[] }} */
-    const { lines } = await show('cause', { request_id: call.request_id });
-    fill(target, lines.length > 0 && [h('h2', null, 'Reruns'), h('ul', { class: 'reruns' }, lines.map((line) => h('li', null, line)))]);
-    return lines;
-  } catch (error) {
-    fill(target, requestError(error).message);
-    return [];
-  }
-}
 
 /**
  * Returns the button that adds a row with a call's details below its line, and removes that row again.
@@ -90,10 +34,9 @@ function detailsButton(call) {
       return;
     }
 
-    const [cause, why] = [h('div'), h('div')];
-    line.after(h('tr', { class: 'explained' }, h('td', { colspan: HEADINGS.length, class: 'text' }, callFacts(call), cause, why)));
-    const rerunLines = call.error ? await showReruns(cause, call) : [];
-    if (isDenied(call)) fill(why, await denial(call, rerunLines).catch((error) => requestError(error).message));
+    const why = h('div');
+    line.after(h('tr', { class: 'explained' }, h('td', { colspan: HEADINGS.length, class: 'text' }, callFacts(call), why)));
+    if (call.error) fill(why, await failureDetails(call).catch((error) => requestError(error).message));
   });
   return button;
 }
@@ -118,9 +61,10 @@ function callRow(call) {
     ? [h('span', { class: 'bad' }, isDenied(call) ? 'Denied' : call.error), remark(call.fault ? `fault ${call.fault}` : undefined)]
     : [h('span', { class: 'good' }, 'Succeeded')];
   return h('tr', { 'data-region': call.region, 'data-key': call.key },
+    h('td', { class: 'soft' }, call.call ?? '–'),
     h('td', null, h('time', null, clock(call.at_ms))),
     h('td', null, call.region),
-    h('th', { scope: 'row' }, call.operation, remark(view(call) === 'linearizable' ? undefined : view(call))),
+    h('th', { scope: 'row' }, call.operation, remark(viewOf(call) === 'linearizable' ? undefined : viewOf(call))),
     clipped(call.key, h('b', { class: 'alias' }), h('code', null, call.key || '–')),
     clipped(call.principal, remark(call.undeclared_role ? 'Undeclared' : undefined, 'bad'), name?.replace(/^assumed-/, '') ?? (call.principal || 'Unknown'),
       remark(call.via_service && `through ${call.via_service}`), remark(account)),
@@ -137,6 +81,7 @@ export function callsView(main, { parameters, signal }) {
   const text = (/** @type {string} */ label) => h('input', { type: 'search', placeholder: label, 'aria-label': label, spellcheck: false });
   const option = (/** @type {string[]} */ [value, name = value]) => h('option', { value }, name);
   const filters = {
+    call: h('input', { type: 'number', min: 1, placeholder: 'Call', 'aria-label': 'Call number' }),
     operation: text('Operation'), principal: text('Principal'), key: text('Key ID or alias'),
     result: h('select', { 'aria-label': 'Result' }, RESULTS.map(option)),
     region: h('select', { 'aria-label': 'Filter by Region' }, option(['', 'All Regions'])),
@@ -193,16 +138,12 @@ export function callsView(main, { parameters, signal }) {
     pause.ariaPressed = 'true';
   }
 
-  async function start() {
+  function start() {
     stream.abort();
     stream = new AbortController();
     pause.ariaPressed = 'false';
     const end = AbortSignal.any([signal, stream.signal]);
-
-    // The feed names a key by its ID, unless the call failed before it had found the key.
-    const query = values();
-    if (query.key) query.key = [query.key.replace(/^arn:.*:key\//, ''), ...await idsByAlias(query.key, end)].join();
-    if (end.aborted) return;
+    const query = Object.fromEntries(Object.entries(values()).filter(([, value]) => value));
     follow('calls', () => ({ ...query, after }), onPage, (error) => setText(status, error.message), end);
   }
 

@@ -1,9 +1,9 @@
 // The Cluster page: the Regions, their nodes and leaders, the messages between them, and buttons that inject faults.
 
 import { fill, h, redraw, setText, svg } from './dom.js';
-import { actOnNode, advanceClocks, delay, endLag, endOutage, faultsIn, heal, healAll, isolate, outages, startLag, startOutage, throttle } from './faults.js';
+import { actOnNode, advanceClocks, delay, endLag, endOutage, faultsIn, heal, healAll, isolate, levelClocks, outages, startLag, startOutage, throttle } from './faults.js';
 import { clock, count, duration, many, sentence } from './format.js';
-import { leaderOf, quorumLoss, roleOf } from './health.js';
+import { clockLagMs, leaderOf, quorumLoss, roleOf } from './health.js';
 import { activeFaults, lanes, moments, outagePeriods, partitionPeriods, seconds, shownMs, writesPerSecond } from './moments.js';
 import { isBetweenRegions, isLinkCut, partitions } from './partitions.js';
 import { address } from './route.js';
@@ -192,6 +192,21 @@ function faultList(signal) {
 }
 
 /**
+ * Returns a notice that names the Regions whose clocks are behind, as they are after an advance without a quorum.
+ * @param {AbortSignal} signal
+ */
+function clockNotice(signal) {
+  const text = h('span');
+  const notice = h('p', { class: 'note clocks' }, text, h('button', { type: 'button', class: 'small acts', onclick: levelClocks }, 'Level the clocks'));
+  subscribe(() => {
+    const lags = cluster.regions.map((region) => ({ name: region.name, ms: clockLagMs(region, cluster.regions) })).filter(({ ms }) => ms > 0);
+    notice.hidden = !lags.length;
+    setText(text, lags.map(({ name, ms }) => `The clock of ${name} is ${duration(ms)} behind.`).join(' '));
+  }, signal);
+  return notice;
+}
+
+/**
  * @param {HTMLElement} main
  * @param {Route} route
  */
@@ -207,7 +222,7 @@ export function clusterView(main, { signal }) {
     h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Cluster'),
       h('button', { type: 'button', class: 'acts', onclick: advanceClocks }, 'Advance the clocks…'),
       h('button', { type: 'button', id: 'heal', class: 'acts', onclick: healAll }, 'Heal all')),
-    hatching(), faultList(signal), regions,
+    hatching(), clockNotice(signal), faultList(signal), regions,
     card('Events in the last ten minutes', h('div', { class: 'moments', role: 'log', tabIndex: 0, 'aria-label': 'Cluster events' }, events)));
 
   /** @type {ReturnType<typeof regionCard>[]} */

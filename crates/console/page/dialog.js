@@ -1,6 +1,7 @@
 // Dialogs that perform one action and show its equivalent command.
 
 import { kmsCommand } from './commands.js';
+import { denialLink } from './denials.js';
 import { fill, h, rememberFocus } from './dom.js';
 import { RequestError, kms, requestError } from './server.js';
 import { invalidate } from './store.js';
@@ -39,6 +40,9 @@ export function openModal(properties, ...content) {
 /** Returns the message of a failed write. @param {RequestError} error */
 export const writeError = (error) => (error.unknown
   ? `${error.message} The outcome is unknown: the change may have been applied, or may be applied later. Check before you retry.` : error.message);
+
+/** Returns the message of a failed action, and the link that explains a denial. @param {unknown} thrown */
+const failureOf = (thrown) => [writeError(requestError(thrown)), denialLink(requestError(thrown))];
 
 /**
  * @typedef {{ title: string, words?: Part, body?: Part | Part[], verb: string, danger?: boolean, large?: boolean }} DialogContent
@@ -83,7 +87,7 @@ export function openDialog({ title, words, body, verb, danger, large, command, r
       if (typeof done === 'string') notify(done, { command: used });
       else notify(done.message, { bad: true, command: done.remaining });
     } catch (error) {
-      const message = writeError(requestError(error));
+      const message = failureOf(error);
       fill(failure, message);
       if (dialog.open) update();
       else notify(message, { bad: true, command: used });
@@ -150,7 +154,7 @@ export async function perform(command, run) {
   try {
     notify(await run(), { command });
   } catch (error) {
-    notify(writeError(requestError(error)), { bad: true, command });
+    notify(failureOf(error), { bad: true, command });
   }
   invalidate();
 }
@@ -167,6 +171,6 @@ export async function afterReading(open) {
   try {
     await open(signal);
   } catch (error) {
-    if (!signal.aborted) notify(requestError(error).message, { bad: true });
+    if (!signal.aborted) notify(failureOf(error), { bad: true });
   }
 }

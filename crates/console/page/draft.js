@@ -4,7 +4,7 @@ import { ALIAS, withPrefix } from './aliases.js';
 import { Variable } from './commands.js';
 import { consolePolicy } from './policy.js';
 import { KINDS } from './store-form.js';
-import { tagsOf } from './tags.js';
+import { tagProblem, tagsOf } from './tags.js';
 
 /** The key specs for each type and usage. @type {Record<string, Record<string, string[]>>} */
 export const SPECS = {
@@ -43,6 +43,7 @@ const blank = () => ({
   administrators: /** @type {string[]} */ ([]), mayDelete: true, users: /** @type {string[]} */ ([]), accounts: /** @type {string[]} */ ([]),
   /** The user's version of the policy. It counts only while the form still generates `base`. */
   edited: /** @type {{ base: string, text: string, account: string } | null} */ (null),
+  isCreated: false,
 });
 
 /** @typedef {ReturnType<typeof blank>} Draft */
@@ -62,9 +63,6 @@ export function loadDraft(id, region) {
 
 /** @param {string} id @param {Draft} draft */
 export const saveDraft = (id, draft) => sessionStorage.setItem(itemName(id), JSON.stringify(draft));
-
-/** @param {string} id */
-export const deleteDraft = (id) => sessionStorage.removeItem(itemName(id));
 
 /**
  * Changes a draft, and resets each setting that does not fit the new ones.
@@ -86,7 +84,8 @@ export function configure(draft, changes) {
  */
 export function firstIncompleteStep(draft) {
   if (isStored(draft.origin) && (!draft.store || (draft.origin === 'EXTERNAL_KEY_STORE' && !draft.externalKey))) return 0;
-  return new RegExp(`^(?:${ALIAS})$`).test(draft.alias) ? Infinity : 1;
+  const hasValidTags = !tagsOf(draft).some(({ TagKey, TagValue }) => tagProblem('key', TagKey) || tagProblem('value', TagValue));
+  return hasValidTags && new RegExp(`^(?:${ALIAS})$`).test(draft.alias) ? Infinity : 1;
 }
 
 /** @param {Draft} draft @param {string} region @param {string} account */

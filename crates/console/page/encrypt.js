@@ -1,11 +1,13 @@
 // A form that encrypts and decrypts with a key. For a multi-Region key, it can use any Region of the family.
 
 import { InputFile, kmsCommand } from './commands.js';
+import { denialLink } from './denials.js';
 import { afterReading, openModal } from './dialog.js';
 import { fill, h } from './dom.js';
 import { outages } from './faults.js';
 import { many } from './format.js';
-import { RequestError, kms, requestError, show } from './server.js';
+import { listedKey } from './key-details.js';
+import { RequestError, kms, requestError } from './server.js';
 import { unavailable } from './store.js';
 import { pairs } from './whatif.js';
 import { commandBox, field } from './widgets.js';
@@ -50,7 +52,7 @@ export function encryptAndDecrypt({ region: own, metadata }) {
     fill(command);
     try {
       if (!source.value) throw new RequestError(`Enter a ${encrypts ? 'plaintext' : 'ciphertext'} first.`);
-      if (!encrypts) plaintext.value = '';
+      target.value = '';
       const given = pairs(context.value);
       const settings = {
         KeyId: members.find(({ Region }) => Region === name)?.Arn,
@@ -69,9 +71,10 @@ export function encryptAndDecrypt({ region: own, metadata }) {
       fill(outcome, h('span', { class: 'good' }, `${operation}ed ${many(atob(encrypts ? data : result).length, 'byte')} in ${name}`));
     } catch (thrown) {
       if (signal.aborted) return;
-      const { code, message } = requestError(thrown);
+      const error = requestError(thrown);
+      const { code, message } = error;
       fill(outcome, h('span', { class: 'trouble' }, outages().includes(name) && source.value && `${name} has an injected outage. `,
-        /^[A-Z]/.test(code) && code !== message && `${code}: `, message,
+        /^[A-Z]/.test(code) && code !== message && `${code}: `, message, denialLink(error),
         code === 'InvalidCiphertextException' && ` (check the ciphertext and the ${isSymmetric ? 'encryption context' : 'algorithm'})`));
     }
   }
@@ -94,13 +97,11 @@ export function encryptAndDecrypt({ region: own, metadata }) {
  * @param {Subject} subject
  */
 export const encryptWithoutMetadata = ({ region, key: arn }) => afterReading(async (signal) => {
-  const [account, id] = [arn.split(':')[4], arn.split('/')[1]];
-  const { keys } = await show('keys', { region, ids: id }, signal);
-  const key = keys.find((/** @type {any} */ listed) => listed.account === account);
-  if (key?.usage !== 'ENCRYPT_DECRYPT') throw new RequestError(`${arn} is not a key for encryption.`);
+  const key = await listedKey({ region, key: arn }, signal);
+  if (key.usage !== 'ENCRYPT_DECRYPT') throw new RequestError(`${arn} is not a key for encryption.`);
   const members = key.family?.members.map((/** @type {any} */ member) => ({ Region: member.region, Arn: arn.replace(region, member.region) }));
   const metadata = {
-    KeyId: id, Arn: arn, KeySpec: key.spec,
+    KeyId: key.id, Arn: arn, KeySpec: key.spec,
     EncryptionAlgorithms: key.spec === 'SM2' ? ['SM2PKE'] : ['RSAES_OAEP_SHA_1', 'RSAES_OAEP_SHA_256'],
     MultiRegionConfiguration: members && { PrimaryKey: members[0], ReplicaKeys: members.slice(1) },
   };

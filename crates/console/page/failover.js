@@ -1,4 +1,4 @@
-// The Failover page: the result of `keyrum failover check` as a grid: one row per key, and one column per Region that could be lost.
+// The Failover page: the result of `keyrum failover check` as a grid: one row per key and per copy of data, and one column per Region that could be lost.
 
 import { keyrumCommand } from './commands.js';
 import { fill, h, redraw, setText } from './dom.js';
@@ -18,16 +18,21 @@ import { commandBox, facts, field, queryError } from './widgets.js';
  * What an outage does to one key. `findings` holds indexes into the outage's findings.
  * @typedef {{ key_id: string, account: string, name: string, status: string, summary: string, findings: number[] }} Verdict
  *
- * @typedef {{ lost: string, summary: string, keys: Verdict[], copies: object[], findings: Finding[], warnings: Finding[] }} Outage
+ * What an outage does to a copy of data, such as a replicated bucket.
+ * @typedef {{ name: string, region: string | null, key_name: string }} CopyEnd
+ * @typedef {{ name: string, service: string, source: CopyEnd, target: CopyEnd, status: string, summary: string, findings: number[] }} CopyVerdict
+ *
+ * @typedef {{ lost: string, summary: string, keys: Verdict[], copies: CopyVerdict[], findings: Finding[], warnings: Finding[] }} Outage
  * @typedef {{ regions: string[], outages: Outage[], unreachable: { region: string, error: string }[], notes: string[] }} Report
  *
- * A key with its verdict for each lost Region. It is named after, and links to, its member in `region`.
- * @typedef {{ id: string, key: Verdict, region: string, verdicts: Map<string, Verdict> }} Row
+ * A key or a copy with its verdict for each lost Region. `cells` returns the two cells that identify it.
+ * @typedef {{ id: string, name: string, cells: () => HTMLElement[], verdicts: Map<string, Verdict | CopyVerdict> }} Row
  */
 
 /** The label and the color of each status, from the worst to the best. @type {Record<string, [string, string]>} */
 const STATUSES = {
-  broken: ['Breaks', 'bad'], unchecked: ['Unchecked', 'pending'], ok: ['Survives', 'good'], accepted: ['Accepted', 'idle'], unused: ['Unused', 'idle'],
+  broken: ['Breaks', 'bad'], unchecked: ['Unchecked', 'pending'], deferred: ['Deferred', 'pending'],
+  ok: ['Survives', 'good'], accepted: ['Accepted', 'idle'], unused: ['Unused', 'idle'],
 };
 
 /** The flag, label and example of each option. */
@@ -51,27 +56,55 @@ const withFields = (text) => text.replace(FLAG, (_, start, flag, quoted, bare) =
 /** How many rows the grid has at first, and how many each click adds. */
 const [ROWS_FIRST, ROWS_MORE] = [8, 100];
 
-/** Returns a report's keys, the worst first. A broken replica is a surprise, so it precedes the regional keys. @param {Report} report */
-function rowsOf({ outages }) {
+/** Sorts rows, the worst first. A broken replica is a surprise, so it precedes the regional keys. @param {Map<string, Row>} rows */
+function worstFirst(rows) {
+  const rank = (/** @type {Row} */ { verdicts }) => Math.min(...[...verdicts.values()].map(({ status }) => Object.keys(STATUSES).indexOf(status)));
+  return [...rows.values()].sort((one, other) => rank(one) - rank(other) || other.verdicts.size - one.verdicts.size || one.name.localeCompare(other.name));
+}
+
+/** Returns a row for each key. It is named after, and links to, the first member that has a name. @param {Report} report */
+function keyRows({ outages }) {
   /** @type {Map<string, Row>} */
   const rows = new Map();
   for (const { lost, keys } of outages) {
     for (const key of keys) {
-      const id = `${key.account} ${key.key_id}`;
-      const row = rows.get(id) ?? { id, key, region: lost, verdicts: new Map() };
-      if (row.key.name === key.key_id && key.name !== key.key_id) Object.assign(row, { key, region: lost });
+      const { account, key_id: keyId, name } = key;
+      const id = `${account} ${keyId}`;
+      const cells = () => [
+        h('th', { scope: 'row' }, h('a', { href: keyAddress(lost, account, keyId) }, name), name !== keyId && h('code', { class: 'id' }, keyId)), h('td', null, account),
+      ];
+      const row = rows.get(id) ?? { id, name, cells, verdicts: new Map() };
+      if (row.name === keyId && name !== keyId) Object.assign(row, { name, cells });
       row.verdicts.set(lost, key);
       rows.set(id, row);
     }
   }
-  const rank = (/** @type {Row} */ { verdicts }) => Math.min(...[...verdicts.values()].map(({ status }) => Object.keys(STATUSES).indexOf(status)));
-  return [...rows.values()].sort((one, other) => rank(one) - rank(other) || other.verdicts.size - one.verdicts.size || one.key.name.localeCompare(other.key.name));
+  return worstFirst(rows);
+}
+
+/** Returns a row for each copy of data. @param {Report} report */
+function copyRows({ outages }) {
+  const describe = (/** @type {CopyEnd} */ { name, region, key_name: key }) => `${name} in ${region ?? 'an unknown Region'} (${key})`;
+  /** @type {Map<string, Row>} */
+  const rows = new Map();
+  for (const { lost, copies } of outages) {
+    for (const copy of copies) {
+      const { name, service } = copy;
+      const route = `From ${describe(copy.source)} to ${describe(copy.target)}`;
+      const id = `${service} ${name} ${route}`;
+      const cells = () => [h('th', { scope: 'row' }, h('b', null, name), h('small', null, route)), h('td', null, service)];
+      const row = rows.get(id) ?? { id, name, cells, verdicts: new Map() };
+      row.verdicts.set(lost, copy);
+      rows.set(id, row);
+    }
+  }
+  return worstFirst(rows);
 }
 
 /**
  * Returns the causes of a verdict, each with its fix.
  * @param {Outage} outage
- * @param {Verdict} verdict
+ * @param {Verdict | CopyVerdict} verdict
  */
 function explanation({ lost, findings }, verdict) {
   const causes = verdict.findings.map((index) => findings[index]).map(({ status, problem, reason, fix, remark, resource }) => h('li', { class: status },
@@ -81,35 +114,33 @@ function explanation({ lost, findings }, verdict) {
   return h('div', { class: 'why' }, h('h3', null, `${verdict.name}, if ${lost} is lost`), causes.length ? h('ul', { class: 'statements' }, causes) : h('p', null, verdict.summary));
 }
 
-/** Returns the sentences about an outage that belong to no cell: its warnings, and findings without a key. @param {Outage} outage */
-function asides({ findings, warnings }) {
+/** Returns the sentences about an outage that belong to no cell: its warnings, and findings without a key or a copy. @param {Outage} outage */
+function asides({ findings, warnings, copies }) {
+  const ofCopies = new Set(copies.flatMap((copy) => copy.findings));
   return [
-    ...findings.filter(({ keys }) => !keys.length).map(({ status, problem, reason, fix }) => `${status === 'broken' ? `Broken: ${problem}.` : 'Unchecked:'} ${reason} ${fix}`),
+    ...findings.filter(({ keys }, index) => !keys.length && !ofCopies.has(index)).map(({ status, problem, reason, fix }) => `${status === 'broken' ? `Broken: ${problem}.` : 'Unchecked:'} ${reason} ${fix}`),
     ...warnings.map(({ problem, reason, fix, resource }) => `Warning${resource ? ` about ${resource}` : ''}: ${problem}. ${reason} ${fix}`),
   ];
 }
 
 /**
- * Returns a key's row, followed by the explanation of its open cell.
+ * Returns a row, followed by the explanation of its open cell.
  * @param {Row} row
  * @param {Report} report
  * @param {{ open: string, toggle: (cell: string) => void }} cells
  */
-function gridRow({ id, key, region, verdicts }, { regions, outages, unreachable }, { open, toggle }) {
+function gridRow({ id, name, cells, verdicts }, { regions, outages, unreachable }, { open, toggle }) {
   const cell = (/** @type {string} */ lost) => {
     const verdict = verdicts.get(lost);
     if (!verdict) return h('span', { class: 'soft' }, unreachable.some((other) => other.region === lost) ? 'Unknown' : '–');
     const [label, color] = STATUSES[verdict.status];
-    const name = `${id} ${lost}`;
+    const cellId = `${id} ${lost}`;
     return h('button', {
-      type: 'button', class: `badge ${color}`, 'data-id': name, 'aria-expanded': name === open, 'aria-label': `${label}: ${key.name} without ${lost}`,
-      onclick: () => toggle(name),
+      type: 'button', class: `badge ${color}`, 'data-id': cellId, 'aria-expanded': cellId === open, 'aria-label': `${label}: ${name} without ${lost}`,
+      onclick: () => toggle(cellId),
     }, label);
   };
-  const row = h('tr', null,
-    h('th', { scope: 'row' }, h('a', { href: keyAddress(region, key.account, key.key_id) }, key.name), key.name !== key.key_id && h('code', { class: 'id' }, key.key_id)),
-    h('td', null, key.account),
-    regions.map((lost) => h('td', { 'data-lost': lost }, cell(lost))));
+  const row = h('tr', null, cells(), regions.map((lost) => h('td', { 'data-lost': lost }, cell(lost))));
   const outage = outages.find(({ lost }) => open === `${id} ${lost}`);
   const verdict = outage && verdicts.get(outage.lost);
   return [row, verdict && h('tr', { class: 'explained' }, h('td', { class: 'text', colspan: regions.length + 2 }, explanation(outage, verdict)))];
@@ -117,11 +148,13 @@ function gridRow({ id, key, region, verdicts }, { regions, outages, unreachable 
 
 /** Returns the grid with its filter, and a function that shows a report in it. @param {URLSearchParams} parameters */
 function grid(parameters) {
-  const [list, footer] = [h('div'), h('div', { class: 'tools' })];
+  const [list, footer, copyList] = [h('div'), h('div', { class: 'tools' }), h('div')];
   /** @type {Report | undefined} */
   let report;
   /** @type {Row[]} */
   let rows = [];
+  /** @type {Row[]} */
+  let copies = [];
   let [open, limit] = ['', ROWS_FIRST];
   const oninput = () => {
     saveParameters({ filter: filter.value });
@@ -138,22 +171,25 @@ function grid(parameters) {
   };
   function draw() {
     const wanted = filter.value.trim().toLowerCase();
-    const found = rows.filter(({ id, verdicts }) => [...verdicts.values()].some(({ name }) => `${id} ${name}`.toLowerCase().includes(wanted)));
-    const headings = ['Key', 'Account', ...(report?.regions ?? []).map((region) => `Without ${region}`)];
-    const body = found.slice(0, limit).flatMap((row) => report && gridRow(row, report, { open, toggle }));
-    filter.hidden = rows.length <= ROWS_FIRST && !wanted && document.activeElement !== filter;
+    const matches = (/** @type {Row} */ { id, verdicts }) => [...verdicts.values()].some(({ name }) => `${id} ${name}`.toLowerCase().includes(wanted));
+    const bodyOf = (/** @type {Row[]} */ shown) => shown.flatMap((row) => report && gridRow(row, report, { open, toggle }));
+    const [found, foundCopies] = [rows.filter(matches), copies.filter(matches)];
+    const outages = (report?.regions ?? []).map((region) => `Without ${region}`);
+    const headings = ['Key', 'Account', ...outages];
+    filter.hidden = rows.length + copies.length <= ROWS_FIRST && !wanted && document.activeElement !== filter;
     redraw(list, report && table('keys families', headings,
-      h('tbody', null, found.length ? body : emptyRow(headings.length, rows.length ? 'No keys match the filter.' : 'There are no keys to check.'))));
+      h('tbody', null, found.length ? bodyOf(found.slice(0, limit)) : emptyRow(headings.length, rows.length ? 'No keys match the filter.' : 'There are no keys to check.'))));
     redraw(footer, found.length > limit && [
       h('button', { type: 'button', class: 'small', onclick: showMore }, 'Show more'),
       h('p', { class: 'soft' }, `${count(limit)} of ${count(found.length)} keys, the worst first`),
     ]);
+    redraw(copyList, foundCopies.length > 0 && table('keys families copies', ['Copy of data', 'Service', ...outages], h('tbody', null, bodyOf(foundCopies))));
   }
   return {
-    elements: [filter, list, footer],
+    elements: [filter, list, footer, copyList],
     /** @param {Report} [latest] */
     update(latest) {
-      [report, rows] = [latest, latest ? rowsOf(latest) : []];
+      [report, rows, copies] = latest ? [latest, keyRows(latest), copyRows(latest)] : [undefined, [], []];
       draw();
     },
   };

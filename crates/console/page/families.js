@@ -25,6 +25,8 @@ const older = (one, other) => one[0] < other[0] || (one[0] === other[0] && one[1
 function nextSteps(members, unknown) {
   const known = [...members.values()].filter((member) => member.family);
   if (!known.length) return [];
+  // Among equal versions, only the primary's has the confirmations that have arrived since.
+  known.sort((one, other) => Number(other.multi_region === 'PRIMARY') - Number(one.multi_region === 'PRIMARY'));
   const newest = known.reduce((one, other) => (older(one.family.record, other.family.record) ? other : one));
   const steps = newest.family.members.flatMap((/** @type {{ region: string, lacks_material: boolean }} */ { region, lacks_material: lacks }) => {
     const member = members.get(region);
@@ -43,6 +45,7 @@ function nextSteps(members, unknown) {
     if (family.moves === 'recovering') steps.push(`The key is being reconciled, and has no primary until ${family.with} takes over`);
     if (family.moves === 'stepped-down') steps.push(`Waiting for ${family.with} to confirm that it is the primary`);
   }
+  if (newest.rotating) steps.push('The rotation is pending, so the key still encrypts with its previous material');
   if ([...members.values()].some(({ state }) => state === 'PendingReplicaDeletion')) steps.push('The primary’s waiting period starts after the last replica is deleted');
   return [...new Set(steps)];
 }

@@ -66,3 +66,13 @@ export function quorumLoss(region) {
   if (running * 2 <= all) return `${running} of ${all} voting nodes ${running === 1 ? 'is' : 'are'} running, and a quorum needs ${Math.floor(all / 2) + 1}`;
   return leaderOf(region) || hasUnseenLeader ? undefined : 'no leader is in contact with a majority of the nodes';
 }
+
+/**
+ * Returns how far a Region's clock is behind the one that was advanced furthest. A Region that does not respond gets 0.
+ * @param {RegionReport} region
+ * @param {RegionReport[]} regions
+ */
+export function clockLagMs(region, regions) {
+  const offsets = (/** @type {RegionReport} */ { nodes }) => nodes.flatMap(({ status }) => status?.clock_offset_ms ?? []);
+  return offsets(region).length ? Math.max(...regions.flatMap(offsets)) - Math.max(...offsets(region)) : 0;
+}

@@ -19,8 +19,8 @@ import { card, queryError } from './widgets.js';
  *   received?: { from: string, number: number, sent_at: number | null }[],
  *   cause?: { region: string, index: number } | null }} Entry
  *
- * The newest entries first.
- * @typedef {{ entries: Entry[], more: boolean, regions: { region: string, begins: number, gaps: any[], error: string | null }[] }} History
+ * The newest entries first. `older` continues them with those of the page's Region alone.
+ * @typedef {{ entries: Entry[], older?: Entry[], more: boolean, regions: { region: string, begins: number, gaps: any[], error: string | null }[] }} History
  */
 
 /** Returns what identifies an entry among those of all Regions. @param {{ region: string, index: number | null }} entry */
@@ -150,9 +150,9 @@ export function keyHistory({ region, parameters, signal }, id) {
   let pages = 0;
   let running = new AbortController();
 
-  /** @param {AbortSignal} abort @returns {Promise<History>} */
-  async function load(abort) {
-    const query = { region, key_id: id, ...(isMultiRegion && { all_regions: 'true' }) };
+  /** @param {Record<string, string>} scope @param {AbortSignal} abort @returns {Promise<History>} */
+  async function loadPages(scope, abort) {
+    const query = { region, key_id: id, ...scope };
     let page = await show('history', query, abort);
     const entries = [...page.entries];
     for (let loaded = 1; loaded < pages && page.next !== null; loaded += 1) {
@@ -162,10 +162,21 @@ export function keyHistory({ region, parameters, signal }, id) {
     return { entries, more: page.next !== null, regions: page.regions };
   }
 
+  /** @param {AbortSignal} abort @returns {Promise<History>} */
+  async function load(abort) {
+    const history = await loadPages(isMultiRegion ? { all_regions: 'true' } : {}, abort);
+    if (!isMultiRegion || !history.more) return history;
+
+    // The entries of other Regions can fill all pages, and hide those of this one.
+    const oldest = history.entries.findLast((entry) => entry.region === region)?.index ?? Infinity;
+    const own = await loadPages({}, abort).catch((error) => void requestError(error));
+    return { ...history, older: own?.entries.filter(({ index }) => index < oldest) };
+  }
+
   /** @param {Result<History>} result */
   function draw(result) {
     const history = result.value;
-    const shown = history && list(history, region, id, policyChange);
+    const shown = history && list({ ...history, entries: [...history.entries, ...(history.older ?? [])] }, region, id, policyChange);
     const own = history?.regions.find((candidate) => candidate.region === region);
     redraw(content, queryError(result), own?.error && h('p', { class: 'trouble' }, `Cannot read the history of ${region}: ${own.error}`), shown?.element);
     status.textContent = shown ? [

@@ -1,20 +1,22 @@
 // A key's page: what the KMS API returns to the chosen identity about the key, and the actions on it.
 
-import { addAlias, addTag, deleteAlias, editDescription, editRotation, menu, removeTag, revokeGrant } from './actions.js';
+import { addAlias, addTag, deleteAlias, editDescription, editRotation, menu, removeTag } from './actions.js';
 import { kmsCommand } from './commands.js';
+import { denialLink } from './denials.js';
 import { perform } from './dialog.js';
 import { fill, h, redraw, setText } from './dom.js';
 import { encryptWithoutMetadata } from './encrypt.js';
-import { date } from './format.js';
+import { count, date } from './format.js';
+import { addGrant, revokeGrant } from './grants.js';
 import { keyHistory, newestEntry } from './history.js';
-import { grantInWords, rotationInWords, tagInWords } from './key-details.js';
+import { grantInWords, listedKey, rotationInWords, tagInWords } from './key-details.js';
 import { deleteMaterial, importMaterial } from './material.js';
 import { addUser, editPolicy, readPolicy } from './policy-edit.js';
 import { policyInWords } from './policy.js';
 import { protocolCard } from './protocol.js';
 import { partition } from './regions.js';
 import { address, keyAddress } from './route.js';
-import { kms, listAll, show } from './server.js';
+import { kms, listAll } from './server.js';
 import { watch } from './store.js';
 import { KINDS } from './store-form.js';
 import { USAGES, badge, card, copyButton, copyable, facts, live, queryError, rows, smallAction } from './widgets.js';
@@ -65,7 +67,7 @@ function members({ KeyId: id, AWSAccountId: account, MultiRegionConfiguration: {
   return rows([primary, ...replicas].sort((one, other) => one.Region.localeCompare(other.Region)), ({ Region: region, Arn }) => {
     const [role, state] = [h('span'), h('span')];
     watch(metadataQuery(region, Arn), ({ value: member, error }) => {
-      if (error) return void [fill(role), fill(state, h('span', { class: 'trouble' }, error.message))];
+      if (error) return void [fill(role), fill(state, h('span', { class: 'trouble' }, error.message, denialLink(error)))];
       const awaited = AWAITED[member.KeyState];
       fill(role, ` ${member.MultiRegionConfiguration?.MultiRegionKeyType.toLowerCase()}`, awaited && h('span', { class: 'soft' }, `: ${awaited}`));
       fill(state, badge(member.KeyState));
@@ -109,20 +111,26 @@ const downloadPublicKey = ({ region, key: KeyId, metadata }, format) => perform(
  * Returns one version of a key's material. Imported versions can be deleted and reimported one by one.
  * @param {Subject} subject
  * @param {any} version
- * @param {string[]} absent the IDs of the versions whose bytes the Region lacks
+ * @param {any} [listed] the row of an imported key in the key list
  */
-function material(subject, { KeyMaterialId: id, KeyMaterialState: state, ImportState: imported, ValidTo: until, RotationDate: at, RotationType: type }, absent) {
+function material(subject, { KeyMaterialId: id, KeyMaterialState: state, ImportState: imported, ValidTo: until, RotationDate: at, RotationType: type }, listed) {
   // The API still calls expired material imported.
-  const isExpired = imported === 'IMPORTED' && absent.includes(id);
+  const isExpired = imported === 'IMPORTED' && listed?.needs_import.includes(id);
+  const isSpare = state?.startsWith('PENDING') && !listed?.rotating;
   const short = id?.slice(0, 16) ?? '';
   const since = at ? `${date(at)}, ${type === 'ON_DEMAND' ? 'on demand' : 'automatic'}` : state?.startsWith('PENDING') ? '' : 'original';
   return [
     h('span', null, h('code', null, short), ` ${isExpired ? 'expired' : imported === 'PENDING_IMPORT' ? 'needs an import' : MATERIALS[state] ?? ''}`,
       h('small', null, since, until && `; ${isExpired ? 'expired' : 'expires'} ${date(until)}`)),
     (isExpired || imported === 'PENDING_IMPORT') && smallAction(isExpired ? 'Reimport' : 'Import', short, () => importMaterial(subject, id)),
-    !isExpired && imported === 'IMPORTED' && smallAction('Delete', short, () => deleteMaterial(subject, id)),
+    !isExpired && imported === 'IMPORTED' && smallAction('Delete', short, () => deleteMaterial(subject, id, isSpare)),
   ];
 }
+
+/** Describes the rotation of an AWS managed key that has not rotated yet. @param {any} listed its row in the key list */
+const newManagedRotation = ({ rotation_days: days }) => [
+  `Every ${count(days)} days`, h('small', null, 'GetKeyRotationStatus reports the rotation of an AWS managed key only after the first one.'),
+];
 
 /**
  * Returns the cards that have queries of their own, beginning with the policy's.
@@ -146,7 +154,7 @@ function detailCards(subject, onAlias, signal) {
   const rotation = async (/** @type {AbortSignal} */ abort) => ({
     status: await kms(region, 'GetKeyRotationStatus', { KeyId }, abort),
     versions: isOwn ? await listAll(region, 'ListKeyRotations', { KeyId, IncludeKeyMaterial: 'ALL_KEY_MATERIAL' }, 'Rotations', abort) : [],
-    listed: metadata.Origin === 'EXTERNAL' ? (await show('keys', { region, ids: metadata.KeyId }, abort)).keys : [],
+    listed: metadata.Origin === 'EXTERNAL' || !isOwn ? await listedKey(subject, abort) : undefined,
   });
   const download = (/** @type {'PEM' | 'DER'} */ format) => h('button', {
     type: 'button', class: 'small', 'aria-label': `Download ${format} of the public key`, onclick: () => downloadPublicKey(subject, format),
@@ -166,26 +174,26 @@ function detailCards(subject, onAlias, signal) {
       tagInWords(tag), smallAction('Remove', tag.TagKey, () => removeTag(subject, tag.TagKey, tag.TagValue)),
     ])), smallAction('Add', 'a tag', () => addTag(subject))),
     metadata.KeySpec === 'SYMMETRIC_DEFAULT' && !metadata.CustomKeyStoreId && card('Rotation', section(rotation, ({ status, versions, listed }) => [
-      h('p', null, rotationInWords(status)),
+      h('p', null, isOwn || status.KeyRotationEnabled ? rotationInWords(status) : newManagedRotation(listed)),
       status.OnDemandRotationStartDate && h('p', { class: 'pending' }, `An on-demand rotation has been in progress since ${date(status.OnDemandRotationStartDate)}`),
-      versions.length > 0 && rows(versions.toReversed(), (version) => material(subject, version, listed[0]?.needs_import ?? [])),
+      versions.length > 0 && rows(versions.toReversed(), (version) => material(subject, version, listed)),
     ], ({ status }) => Boolean(status.OnDemandRotationStartDate)),
     isOwn && metadata.Origin === 'AWS_KMS' && h('span', { class: 'not-on-replica' }, smallAction('Change', 'the rotation settings', () => editRotation(subject)))),
     card('Grants', section(list('ListGrants', 'Grants'), (grants) => rows(grants, (grant) => [grantInWords(grant),
       h('span', { class: 'buttons' }, copyButton(`of the grant ${grant.Name || grant.GrantId}`, () => grant.GrantId, 'Copy ID'),
-        smallAction('Revoke', grant.Name || grant.GrantId, () => revokeGrant(subject, grant.GrantId))),
-    ]))),
+        smallAction('Revoke', grant.Name || grant.GrantId, () => revokeGrant(subject, grant))),
+    ])), isOwn && smallAction('Add', 'a grant', () => addGrant(subject))),
   ];
 }
 
 /**
- * Shows the policy's card while the identity may read the policy, so that a denial of DescribeKey can be undone.
+ * Shows the policy's card without the others, so that a denial of DescribeKey can be undone.
  * @param {Subject} subject
  * @param {HTMLElement} parts
  * @param {AbortSignal} signal
  */
-const showPolicyAlone = (subject, parts, signal) => watch({ regions: [subject.region], needsQuorum: true, load: (abort) => readPolicy(subject, abort) }, ({ value }) => {
-  redraw(parts, value !== undefined && card('Policy', policyInWords(value), smallAction('Edit', 'the policy', () => editPolicy(subject))));
+const showPolicyAlone = (subject, parts, signal) => watch({ regions: [subject.region], needsQuorum: true, load: (abort) => readPolicy(subject, abort) }, (result) => {
+  redraw(parts, card('Policy', result.value ? policyInWords(result.value) : queryError(result), smallAction('Edit', 'the policy', () => editPolicy(subject))));
 }, signal);
 
 /**

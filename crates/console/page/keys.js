@@ -27,8 +27,33 @@ const row = (key, region) => h('tr', null,
   h('td', null, key.spec, h('small', null, USAGES[key.usage] ?? key.usage)),
   h('td', null, key.managed ? 'AWS managed' : { PRIMARY: 'Primary', REPLICA: 'Replica' }[/** @type {string} */ (key.multi_region)] ?? 'Single Region',
     key.origin === 'AWS_KMS' ? null : h('small', null, `Origin ${key.origin}`)),
-  h('td', { class: key.rotation_days ? '' : 'nothing' }, key.rotation_days ? `Every ${count(key.rotation_days)} days` : '–'),
+  key.rotation_days && key.state !== 'PendingDeletion' ? h('td', null, `Every ${count(key.rotation_days)} days`) : h('td', { class: 'nothing' }, '–'),
   h('td', null, day(key.created_ms), h('small', null, clock(key.created_ms))));
+
+/** A key's ID, alone or at the end of its ARN. */
+const KEY_ID = /(?:^|:key\/)(mrk-[0-9a-f]{32}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})$/;
+
+/**
+ * Returns a page of keys. If the search finds none, `deleted` has the account and ID of the deleted key that it names.
+ * @param {string} region
+ * @param {{ search: string }} query
+ * @param {AbortSignal} signal
+ */
+async function load(region, query, signal) {
+  const page = await show('keys', { region, ...query }, signal);
+  const id = KEY_ID.exec(query.search.trim().toLowerCase())?.[1];
+  if (page.found || !id) return page;
+
+  const { entries } = await show('history', { region, key_id: id, limit: 1 }, signal);
+  const deletion = entries[0]?.events.find((/** @type {any} */ { event, key }) => event === 'KeyDeleted' && key.id === id);
+  return { ...page, deleted: deletion?.key };
+}
+
+/** Returns why a page has no keys. @param {any} page @param {string} region */
+function noKeys({ deleted, all }, region) {
+  if (deleted) return ['This key was deleted. ', h('a', { href: keyAddress(region, deleted.account, deleted.id) }, 'View its history')];
+  return all ? 'No keys match the search.' : 'This Region has no keys. Create the first one.';
+}
 
 /**
  * @param {HTMLElement} main
@@ -38,14 +63,14 @@ export function keysView(main, route) {
   const { region } = route;
   const [list, failure] = [h('div'), h('div')];
   const bar = searchBar('Search keys', ['key', 'keys'], route, (query, signal) => watch({
-    regions: [region], load: (abort) => show('keys', { region, ...query }, abort),
+    regions: [region], load: (abort) => load(region, query, abort),
   }, (result) => {
     fill(failure, queryError(result));
     const page = result.value;
     if (!page) return void fill(list);
     const rows = page.keys.length ? page.keys.map((/** @type {any} */ key) => row(key, region))
-      : emptyRow(COLUMNS.length, page.all ? 'No keys match the search.' : 'This Region has no keys. Create the first one.');
-    redraw(list, table('keys', COLUMNS.map(([column, text]) => bar.heading(text, column)), h('tbody', null, rows)));
+      : emptyRow(COLUMNS.length, noKeys(page, region));
+    redraw(list, table('keys listed', COLUMNS.map(([column, text]) => bar.heading(text, column)), h('tbody', null, rows)));
     bar.update(page);
   }, signal));
   fill(main,

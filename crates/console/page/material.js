@@ -1,10 +1,11 @@
 // Imports and deletes key material. The page wraps the material, so it never leaves the browser in plaintext.
 
 import { Variable, aws, awsOptions } from './commands.js';
-import { openDialog, openKmsDialog, unchanged } from './dialog.js';
-import { h } from './dom.js';
+import { afterReading, openDialog, openKmsDialog, unchanged } from './dialog.js';
+import { h, setText } from './dom.js';
 import { many } from './format.js';
-import { RequestError, kms } from './server.js';
+import { listedKey } from './key-details.js';
+import { RequestError, kms, requestError } from './server.js';
 import { field } from './widgets.js';
 
 /** @import { Subject } from './actions.js' */
@@ -99,39 +100,99 @@ function maker(spec, region) {
   };
 }
 
+/** @param {string} cause */
+const rejected = (cause) => new RequestError(`${cause} Nothing was sent.`);
+
 /**
- * Material as people have it: in base64, or a private key in PEM.
+ * Decodes material that is given as text: in base64, or as a private key in PEM.
  * @param {string} text
- * @param {string} spec
- * @param {string} region
  */
-function read(text, spec, region) {
-  const rejected = (/** @type {string} */ cause) => new RequestError(`${cause} Nothing was sent.`);
+function decode(text) {
   const digits = text.replace(/-----(BEGIN|END) PRIVATE KEY-----/g, '').replace(/\s/g, '');
-  let bytes;
+  // Hexadecimal digits are also valid base64, for other bytes.
+  if (/^(0x)?([0-9a-f]{2}){16,}$/i.test(digits)) {
+    throw rejected('The key material must be base64, but this looks like hexadecimal. Convert it with “xxd -r -p | base64”.');
+  }
   try {
-    bytes = fromBase64(digits);
+    return fromBase64(digits);
   } catch {
     throw rejected('The key material must be base64, or a PEM file that starts with BEGIN PRIVATE KEY.');
   }
-  const [needed, isMinimum] = [secretSize(spec, region), spec.startsWith('HMAC')];
-  if (!needed) return bytes;
-  const requirement = `A key of type ${spec} needs ${isMinimum ? 'at least ' : ''}${needed} bytes`;
-  // Hexadecimal digits are also valid base64, for other bytes.
-  if (/^(0x)?([0-9a-f]{2}){16,}$/i.test(digits)) {
-    throw rejected(`${requirement} in base64, but this looks like hexadecimal, which would give ${bytes.length} other bytes. Convert it with “xxd -r -p | base64”.`);
-  }
-  if (isMinimum ? bytes.length < needed : bytes.length !== needed) throw rejected(`${requirement}, but the material has ${many(bytes.length, 'byte')}.`);
-  return bytes;
 }
 
 /**
- * Returns a file's content as the user would paste it: a text as it is, and anything else in base64.
+ * Throws unless material has a size that a key accepts.
  * @param {Bytes} bytes
+ * @param {string} spec
+ * @param {string} region
  */
-function asPasted(bytes) {
-  const text = new TextDecoder(bytes[0] === 0xff && bytes[1] === 0xfe ? 'utf-16le' : 'utf-8').decode(bytes);
-  return /^[ -~\t\r\n]*$/.test(text) ? text : inBase64(bytes);
+function checkSize({ length }, spec, region) {
+  const [needed, isMinimum] = [secretSize(spec, region), spec.startsWith('HMAC')];
+  if (!needed || (isMinimum ? length >= needed : length === needed)) return;
+  throw rejected(`A key of type ${spec} needs ${isMinimum ? 'at least ' : ''}${needed} bytes, but the material has ${many(length, 'byte')}.`);
+}
+
+/** Returns a text file's content. Windows PowerShell writes UTF-16, with a byte order mark. @param {Bytes} bytes */
+const textOf = (bytes) => new TextDecoder(bytes[0] === 0xff && bytes[1] === 0xfe ? 'utf-16le' : 'utf-8').decode(bytes);
+
+/**
+ * Returns the fields that take material as text or from a file, and a function that returns its bytes. The user states
+ * a file's format, because the same letters and digits can be either the material or its base64.
+ * @param {string} spec
+ * @param {string} region
+ */
+function materialFields(spec, region) {
+  const isPair = !(spec in SECRETS);
+  const text = h(isPair ? 'textarea' : 'input', { required: true, class: 'code', spellcheck: false, autocomplete: 'off', ...(isPair && { rows: 5 }) });
+  const file = h('input', { type: 'file' });
+  const format = h('select', { disabled: true, required: true }, h('option', { value: '' }, 'Choose…'),
+    h('option', { value: 'raw' }, isPair ? 'Raw bytes (DER)' : 'Raw bytes'), h('option', { value: 'base64' }, isPair ? 'Base64 or PEM' : 'Base64'));
+  const size = h('p', { class: 'size', role: 'status' });
+  /** The content of the chosen file. @type {Bytes | undefined} */
+  let content;
+
+  const bytes = () => (!content ? decode(text.value) : format.value === 'raw' ? content : decode(textOf(content)));
+  const showSize = () => {
+    try {
+      const isGiven = content ? format.value : text.value;
+      setText(size, isGiven ? `The material has ${many(bytes().length, 'byte')}.` : '');
+    } catch (error) {
+      setText(size, requestError(error).message);
+    }
+  };
+  /** Makes a file's content the source of the material, or else the text. @param {Bytes} [chosen] */
+  const use = (chosen) => {
+    content = chosen;
+    (content ? text : file).value = format.value = '';
+    [text.required, format.disabled] = [!content, !content];
+    showSize();
+  };
+  text.addEventListener('input', () => use());
+  format.addEventListener('input', showSize);
+  file.addEventListener('change', async () => use(file.files?.[0] && new Uint8Array(await file.files[0].arrayBuffer())));
+
+  const make = maker(spec, region);
+  const generate = h('button', {
+    type: 'button', hidden: !make,
+    onclick: async () => {
+      // The primes of an RSA key take a while.
+      Object.assign(generate, { disabled: true, textContent: 'Generating…' });
+      text.value = make ? inBase64(await make()) : '';
+      Object.assign(generate, { disabled: false, textContent: 'Generate' });
+      use();
+    },
+  }, 'Generate');
+
+  const form = isPair ? 'A PKCS #8 private key, as PEM or as base64-encoded DER' : `${secretSize(spec, region)} bytes${spec.startsWith('HMAC') ? ' or more' : ''}, base64-encoded`;
+  return {
+    bytes,
+    /** @param {boolean} isNew whether the key takes material that it has never had */
+    offerGenerate: (isNew) => void (generate.hidden = !make || !isNew),
+    elements: [
+      h('div', { class: 'adding' }, field('Material', text, form), generate),
+      h('div', { class: 'adding' }, field('Or from a file', file), field('File format', format)), size,
+    ],
+  };
 }
 
 /**
@@ -163,33 +224,20 @@ function importScript(region, parameters, terms) {
  * @param {Subject} subject
  * @param {string} [named] the material that is given again
  */
-export function importMaterial({ region, key: KeyId, metadata }, named) {
-  const { KeySpec: spec, KeyState: state } = metadata;
+export const importMaterial = (subject, named) => afterReading(async (signal) => {
+  const { region, key: KeyId, metadata: { KeySpec: spec, KeyState: state } } = subject;
+  const listed = await listedKey(subject, signal);
   const isPair = !(spec in SECRETS);
-  const material = isPair ? h('textarea', { required: true, rows: 5, class: 'code', spellcheck: false })
-    : h('input', { required: true, class: 'code', spellcheck: false, autocomplete: 'off' });
-  const make = maker(spec, region);
-  const draw = make && h('button', {
-    type: 'button',
-    onclick: async () => {
-      // The primes of an RSA key take a while.
-      Object.assign(draw ?? {}, { disabled: true, textContent: 'Generating…' });
-      material.value = inBase64(await make());
-      Object.assign(draw ?? {}, { disabled: false, textContent: 'Generate' });
-    },
-  }, 'Generate');
-  const file = h('input', {
-    type: 'file',
-    onchange: async () => {
-      const chosen = file.files?.[0];
-      if (chosen) material.value = asPasted(new Uint8Array(await chosen.arrayBuffer()));
-    },
-  });
-  // A symmetric key can be rotated to new material; any other has one for good.
-  const replica = metadata.MultiRegionConfiguration?.MultiRegionKeyType === 'REPLICA';
-  const may = spec === 'SYMMETRIC_DEFAULT' && !named && !replica && state !== 'PendingImport';
-  const kind = may ? h('select', null, h('option', { value: 'NEW_KEY_MATERIAL' }, 'New material for the next rotation'),
+  const material = materialFields(spec, region);
+
+  // A symmetric key can be rotated to new material; any other has one for good. A replica takes only its primary's.
+  const isReplica = listed.multi_region === 'REPLICA';
+  const canRotate = spec === 'SYMMETRIC_DEFAULT' && !named && !isReplica && state !== 'PendingImport';
+  const offerGenerate = () => material.offerGenerate(kind ? kind.value === 'NEW_KEY_MATERIAL' : !isReplica && listed.materials === 0);
+  const kind = canRotate ? h('select', { oninput: offerGenerate }, h('option', { value: 'NEW_KEY_MATERIAL' }, 'New material for the next rotation'),
     h('option', { value: 'EXISTING_KEY_MATERIAL' }, 'Existing material with a new expiration date')) : undefined;
+  offerGenerate();
+
   const until = h('input', { type: 'datetime-local' });
   const terms = () => ({
     ...(until.value ? { ExpirationModel: 'KEY_MATERIAL_EXPIRES', ValidTo: Date.parse(`${until.value}Z`) / 1000 }
@@ -197,41 +245,42 @@ export function importMaterial({ region, key: KeyId, metadata }, named) {
     ...(kind && { ImportType: kind.value }),
     ...(named && { KeyMaterialId: named }),
   });
-  const form = isPair ? 'A PKCS #8 private key, as PEM or as base64-encoded DER' : `${secretSize(spec, region)} bytes${spec.startsWith('HMAC') ? ' or more' : ''}, base64-encoded`;
   const parameters = { KeyId, WrappingAlgorithm: isPair ? 'RSA_AES_KEY_WRAP_SHA_256' : 'RSAES_OAEP_SHA_256', WrappingKeySpec: 'RSA_3072' };
   openDialog({
     title: 'Import key material', verb: 'Import',
     words: 'Keep a copy of the key material, because you cannot export it. If the material is lost, data encrypted with it cannot be decrypted.',
     body: [
-      kind ? field('Import type', kind) : null,
-      h('div', { class: 'adding' }, field('Material', material, form), draw),
-      field('Or from a file', file, `Text as above, or the ${isPair ? 'DER' : 'raw'} bytes. The command below needs the bytes, in the file that MATERIAL_FILE names`), field('Expires (UTC)', until, 'Leave empty for material that never expires'),
+      kind && field('Import type', kind), ...material.elements, field('Expires (UTC)', until, 'Leave empty for material that never expires'),
+      h('small', null, 'The command below reads raw bytes from the file that MATERIAL_FILE names.'),
     ],
     command: () => importScript(region, parameters, { KeyId, ...terms() }),
     run: async (canceled) => {
       if (!crypto.subtle) throw new RequestError('The browser can wrap key material only on localhost or over HTTPS. Nothing was sent. Open the console through http://localhost.');
-      const plain = read(material.value, spec, region);
+      const plain = material.bytes();
+      checkSize(plain, spec, region);
       const { PublicKey, ImportToken } = await kms(region, 'GetParametersForImport', parameters);
       const EncryptedKeyMaterial = inBase64(await wrap(PublicKey, plain, isPair).catch(() => {
         throw new RequestError(`The key material is too long for a key of type ${spec}. Nothing was imported.`);
       }));
       canceled.throwIfAborted();
       await kms(region, 'ImportKeyMaterial', { KeyId, ImportToken, EncryptedKeyMaterial, ...terms() });
-      return 'Key material imported';
+      return `Key material imported: ${many(plain.length, 'byte')}`;
     },
   });
-}
+});
 
 /**
  * Deletes imported material: the key's, or one of several.
  * @param {Subject} subject
  * @param {string} [KeyMaterialId]
+ * @param {boolean} [isSpare] whether the material only waits for a rotation that has not started
  */
-export function deleteMaterial({ region, key: KeyId, metadata }, KeyMaterialId) {
+export function deleteMaterial({ region, key: KeyId, metadata }, KeyMaterialId, isSpare) {
   const current = async () => (await kms(region, 'DescribeKey', { KeyId })).KeyMetadata.CurrentKeyMaterialId;
   openKmsDialog({
     region, title: 'Delete the imported material', verb: 'Delete', danger: true, done: 'Key material deleted',
-    words: 'The key cannot be used until the same material is imported again.',
+    words: isSpare ? 'This material has encrypted nothing, so the key’s state does not change. The next rotation needs another import.'
+      : 'The key cannot be used until the same material is imported again.',
     operation: 'DeleteImportedKeyMaterial', input: () => ({ KeyId, ...(KeyMaterialId && { KeyMaterialId }) }),
     verify: KeyMaterialId ? undefined : unchanged('the current key material', metadata.CurrentKeyMaterialId, current, String),
   });

@@ -13,7 +13,9 @@ import { leaderOf, roleOf } from './health.js';
  *   startable_regions?: string[] }} Minutes
  *
  * One holder's part of an active fault. `with` names the other ends of a network fault, and `summary` describes all parts.
- * @typedef {{ node: string, what: string, summary: string, number: number, kind: string, with: string | { these: string[] } | null }} Fault
+ * `setting` marks a throttle or a delay of the whole `region`, which a new one replaces.
+ * @typedef {{ node: string, region: string | null, what: string, summary: string, number: number, kind: string,
+ *   setting: 'throttle' | 'delay' | null, with: string | { these: string[] } | null }} Fault
  *
  * The requests of one second. `half_ms` is their p50 latency, and `most_ms` their p99.
  * @typedef {{ at_ms: number, done: number, refused: number, failed: number, half_ms: number | null, most_ms: number | null }} Second
@@ -134,10 +136,9 @@ function recordFaults(report, now) {
     for (const period of [...outagePeriods, ...partitionPeriods].filter((other) => other.number === number)) period.to ??= now;
     add(now, `${words}: cleared`, false);
   }
-  // An outage lasts until its fault is cleared, even if the nodes that report it are killed.
   const outageOf = (/** @type {number} */ number) => outagePeriods.find((period) => period.number === number && !period.to);
-  for (const { number, kind, node } of report) {
-    if (kind === 'outage' && !outageOf(number)) outagePeriods.push({ number, region: node.split('/')[0], from: now });
+  for (const { number, kind, region } of report) {
+    if (kind === 'outage' && region && !outageOf(number)) outagePeriods.push({ number, region, from: now });
   }
   recordPartitions(report.filter(({ kind }) => kind === 'cut'), now);
   for (const { number, summary } of report) {
@@ -162,7 +163,7 @@ function recordPartitions(cuts, now) {
     const parts = cuts.filter((cut) => cut.number === number);
     const active = partitionPeriods.find((period) => period.number === number && !period.to);
     const isSame = active?.parts.some((known) => parts.some(({ node, what }) => node === known.node && what === known.what));
-    // A number is used again once its fault is cleared, which can happen between two samples.
+    // Nodes without a supervisor use a cleared fault's number again, which can happen between two samples.
     if (active && !isSame) active.to = now;
     if (!active || !isSame) partitionPeriods.push({ number, parts, from: now });
     else if (parts.length >= active.parts.length) active.parts = parts;
@@ -177,10 +178,11 @@ function recordPartitions(cuts, now) {
 function recordNode(region, node, now) {
   const name = `${region.name}/${node.id}`;
   const part = roleOf(region, node);
+  // The last stretch reaches the present, however long ago it began.
+  const last = lanes.get(name)?.at(-1);
+  if (last) last.to = now;
   const lane = (lanes.get(name) ?? []).filter((stretch) => stretch.to > now - SHOWN_MS);
   lanes.set(name, lane);
-  const last = lane.at(-1);
-  if (last) last.to = now;
   if (last?.part === part) return;
   lane.push({ from: now, to: now, part });
   if (!last) return;

@@ -5,9 +5,9 @@ import { kmsCommand } from './commands.js';
 import { afterReading, openDialog } from './dialog.js';
 import { diff } from './diff.js';
 import { fill, h } from './dom.js';
-import { PRINCIPAL, jsonError, restricts, withUser } from './policy.js';
+import { PRINCIPAL, jsonError, withUser } from './policy.js';
 import { acceptShortNames } from './principal-input.js';
-import { RequestError, kms, requestError, show } from './server.js';
+import { RequestError, act, ifAllowed, kms, requestError, show, whoAmI } from './server.js';
 import { check, field } from './widgets.js';
 
 /** @import { Subject } from './actions.js' */
@@ -17,6 +17,27 @@ export const readPolicy = async ({ region, key }, signal) => (await kms(region, 
 
 /** @param {Subject} subject @param {string} Policy */
 const putCall = ({ region, key }, Policy) => ({ region, operation: 'PutKeyPolicy', input: { KeyId: key, PolicyName: 'default', Policy } });
+
+/**
+ * Returns a check that stops a request once, if the cluster finds that its new policy hides the key from the chosen
+ * identity. A second attempt with the same policy passes, because the user has then seen the warning.
+ * @param {string} button the label of the button that sends the request
+ */
+export function lockoutCheck(button) {
+  let warnedOf = '';
+  return async (/** @type {import('./commands.js').Call} */ { region, operation, input }) => {
+    const { Arn: principal } = await whoAmI(region);
+    const attempt = JSON.stringify([principal, input]);
+    if (attempt === warnedOf) return;
+
+    const warning = await act('explain', { region, question: { principal, operation, request: input } }).then(
+      ({ denied_afterwards: denied }) => denied && `With this policy, ${principal} cannot call ${denied.join(' or ')}, so the console cannot show it all of the key.`,
+      (error) => `Keyrum could not check what this policy denies to ${principal}: ${requestError(error).message}.`);
+    if (!warning) return;
+    warnedOf = attempt;
+    throw new RequestError(`Nothing was saved yet. ${warning} Choose ${button} again to apply the policy.`);
+  };
+}
 
 /**
  * Returns the key's two newest PutKeyPolicy log entries, or `undefined` if the history cannot be read.
@@ -29,16 +50,16 @@ const latestWrites = ({ region, key }) => show('history', { region, key_id: key.
 /**
  * Writes a policy if the stored one is still `base`. Otherwise it passes the stored policy to `onConflict` and throws.
  * @param {Subject} subject
- * @param {string} base
+ * @param {string | undefined} base `undefined` if the identity may not read the stored policy
  * @param {string} policy
  * @param {AbortSignal} canceled
  * @param {(current: string) => string} onConflict returns what the user can do
  */
 async function writePolicy(subject, base, policy, canceled, onConflict) {
   const before = await latestWrites(subject);
-  const current = await readPolicy(subject);
+  const current = base && await readPolicy(subject);
   canceled.throwIfAborted();
-  if (current !== base) throw new RequestError(`Nothing was saved, because another client has changed the key policy. ${onConflict(current)}`, 'Conflict');
+  if (current && current !== base) throw new RequestError(`Nothing was saved, because another client has changed the key policy. ${onConflict(current)}`, 'Conflict');
   const { region, operation, input } = putCall(subject, policy);
   await kms(region, operation, input);
   // A write can still arrive between the read and the write. The log reveals it.
@@ -52,22 +73,22 @@ async function writePolicy(subject, base, policy, canceled, onConflict) {
 
 /** @param {Subject} subject */
 export const editPolicy = (subject) => afterReading(async (signal) => {
-  let base = await readPolicy(subject, signal);
-  const editor = h('textarea', { rows: 14, class: 'code', value: base, spellcheck: false, required: true });
+  let base = await ifAllowed(readPolicy(subject, signal));
+  const editor = h('textarea', { rows: 14, class: 'code', value: base ?? '', spellcheck: false, required: true });
   const [conflict, changes] = [h('div', { class: 'conflict' }), h('div')];
   const compare = () => {
     editor.setCustomValidity(jsonError(editor.value));
-    fill(changes, diff('Changes to save', base, editor.value));
+    fill(changes, base && diff('Changes to save', base, editor.value));
   };
   const onConflict = (/** @type {string} */ current) => {
     const restart = () => {
-      editor.value = base;
+      editor.value = current;
       fill(conflict);
       compare();
       update();
       editor.focus();
     };
-    fill(conflict, diff('Changes by the other client', base, current),
+    fill(conflict, diff('Changes by the other client', base ?? '', current),
       h('button', { type: 'button', onclick: restart }, 'Start again from the current policy'),
       check(h('input', { type: 'checkbox', required: true }), 'Replace the current policy with my version, as shown under “Changes to save”'));
     base = current;
@@ -75,21 +96,18 @@ export const editPolicy = (subject) => afterReading(async (signal) => {
     conflict.scrollIntoView({ block: 'nearest' });
     return 'Start again from the current policy, or confirm that your version replaces it.';
   };
-  let warnedOf = '';
-  const warn = () => {
-    if (warnedOf === editor.value || restricts(base, 'kms:DescribeKey') || !restricts(editor.value, 'kms:DescribeKey')) return;
-    warnedOf = editor.value;
-    throw new RequestError('Nothing was saved yet. This policy restricts DescribeKey, and callers without it see only the policy on this page. Choose Save again to apply it.');
-  };
+  const checkLockout = lockoutCheck('Save');
   editor.addEventListener('input', compare);
   compare();
   const update = openDialog({
-    title: 'Change the key policy', verb: 'Save', large: true, body: [field('Policy', editor), conflict, changes],
+    title: 'Change the key policy', verb: 'Save', large: true,
+    body: [field('Policy', editor, base ? undefined : 'You may not read the current policy. What you enter replaces all of it'), conflict, changes],
     words: 'The new policy takes effect on every node at the same position in the Region’s Raft log.',
     command: () => kmsCommand(putCall(subject, editor.value)),
-    run: (canceled) => {
-      warn();
-      return writePolicy(subject, base, editor.value, canceled, onConflict);
+    run: async (canceled) => {
+      const policy = editor.value;
+      await checkLockout(putCall(subject, policy));
+      return writePolicy(subject, base, policy, canceled, onConflict);
     },
   });
 });

@@ -58,17 +58,6 @@ export function inWords(statement) {
   };
 }
 
-/**
- * Returns whether a policy's text keeps some of the callers that it admits from an action, or admits none to it.
- * @param {string} text
- * @param {string} action
- */
-export function restricts(text, action) {
-  const matches = (/** @type {unknown} */ pattern) => new RegExp(`^${String(pattern).replace(/[^\w:*?]/g, '_').replace(/\*+/g, '.*').replaceAll('?', '.')}$`, 'i').test(action);
-  const covering = list(JSON.parse(text)?.Statement).filter((statement) => (statement?.NotAction ? !list(statement.NotAction).some(matches) : list(statement?.Action).some(matches)));
-  return !covering.length || covering.some(({ Effect }) => Effect === 'Deny');
-}
-
 /** Returns a policy's statements in words, and its text. @param {string} text */
 export const policyInWords = (text) => [
   h('ul', { class: 'statements' }, (jsonError(text) ? [] : list(JSON.parse(text).Statement)).map((statement) => {

@@ -2,7 +2,7 @@
 // cut links.
 
 import { fill, h, redraw } from './dom.js';
-import { cutLink, cutsBetween, heal, hold, holds, step } from './faults.js';
+import { cutLink, cutsBetween, endIsolation, endOutage, heal, hold, holds, isolationsOf, outages, restoreLink, step } from './faults.js';
 import { isLinkCut } from './partitions.js';
 import { sequenceDiagram } from './sequence.js';
 import { cluster, regionNames, subscribe, unavailable } from './store.js';
@@ -74,10 +74,13 @@ export function protocolCard(history, id, signal) {
       button('hold', held.length ? 'Release' : 'Hold', held.length ? () => heal(held, 'The held messages are released') : hold),
       button('step', 'Step', held.length ? stepInView : undefined),
       lanes.flatMap((one, nth) => lanes.slice(nth + 1).map((other) => {
-        const cuts = cutsBetween(one, other);
-        return button(`${one} ${other}`, `${cuts.length ? 'Restore' : 'Cut'} link ${one} – ${other}`,
-          () => (cuts.length ? heal(cuts, `The link between ${one} and ${other} is restored`) : cutLink(one, other)));
-      })));
+        const hasCut = cutsBetween(one, other).length > 0;
+        return button(`${one} ${other}`, `${hasCut ? 'Restore' : 'Cut'} link ${one} – ${other}`, () => (hasCut ? restoreLink : cutLink)(one, other));
+      })),
+      lanes.flatMap((region) => [
+        outages().includes(region) && button(`outage ${region}`, `End the outage of ${region}`, () => endOutage(region)),
+        isolationsOf(region).length > 0 && button(`isolation ${region}`, `End the isolation of ${region}`, () => endIsolation(region)),
+      ]));
     fill(note, queryError(result), more && h('p', { class: 'soft' }, 'Older entries are not shown. Choose Load more in the history.'));
     const { scrollTop, scrollLeft } = viewport;
     viewport.hidden = !lanes.length;

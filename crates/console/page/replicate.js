@@ -8,7 +8,7 @@ import { fill, h } from './dom.js';
 import { readPolicy } from './policy-edit.js';
 import { jsonError } from './policy.js';
 import { partition, regionOptions, usableRegions } from './regions.js';
-import { RequestError, kms, listAll, requestError } from './server.js';
+import { RequestError, ifAllowed, kms, listAll, requestError } from './server.js';
 import { unavailable } from './store.js';
 import { tagEditor } from './tags.js';
 import { field } from './widgets.js';
@@ -19,16 +19,6 @@ import { field } from './widgets.js';
 export function freeRegions({ MultiRegionConfiguration: { PrimaryKey: primary, ReplicaKeys: replicas = [] } }) {
   return usableRegions().filter((region) => partition(region) === partition(primary.Region) && ![primary, ...replicas].some(({ Region }) => Region === region));
 }
-
-/**
- * Returns `undefined` in place of a value that the identity may not read.
- * @template T
- * @param {Promise<T>} read
- */
-const ifAllowed = (read) => read.catch((error) => {
-  if (requestError(error).code !== 'AccessDeniedException') throw error;
-  return undefined;
-});
 
 /** @param {Subject} subject */
 export const replicate = (subject) => afterReading(async (signal) => {

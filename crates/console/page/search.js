@@ -4,6 +4,7 @@ import { fill, h } from './dom.js';
 import { count, many } from './format.js';
 import { address, currentAddress, saveParameters } from './route.js';
 
+/** @import { Part } from './dom.js' */
 /** @import { Route } from './route.js' */
 
 /** @typedef {{ keys: any[], found: number, all: number, rows: number }} KeysPage */
@@ -88,5 +89,5 @@ export function searchBar(label, nouns, { region, parameters, signal }, start) {
 export const table = (kind, headings, body) => h('div', { class: 'wide card' },
   h('table', { class: kind }, h('thead', null, h('tr', null, headings.map((heading) => (typeof heading === 'string' ? h('th', { scope: 'col' }, heading) : heading)))), body));
 
-/** @param {number} columns @param {string} text */
+/** @param {number} columns @param {Part | Part[]} text */
 export const emptyRow = (columns, text) => h('tr', null, h('td', { colspan: columns, class: 'none' }, text));

@@ -30,6 +30,8 @@ export class RequestError extends Error {
     this.unknown = unknown;
     /** Whether the same request may succeed later. */
     this.transient = transient;
+    /** The KMS request that failed. @type {{ region: string, operation: string, input: object } | undefined} */
+    this.call = undefined;
   }
 }
 
@@ -41,6 +43,16 @@ export function requestError(error) {
   if (error instanceof RequestError) return error;
   throw error;
 }
+
+/**
+ * Returns `undefined` in place of a value that the identity may not read.
+ * @template T
+ * @param {Promise<T>} read
+ */
+export const ifAllowed = (read) => read.catch((error) => {
+  if (requestError(error).code !== 'AccessDeniedException') throw error;
+  return undefined;
+});
 
 const NO_RESPONSE = 'Keyrum is not responding. Check that it is still running.';
 
@@ -314,6 +326,8 @@ export const kms = (region, operation, input, signal) => call({
     'content-type': 'application/x-amz-json-1.1', 'x-amz-target': `TrentService.${operation}`,
     ...(!['Encrypt', 'Decrypt'].includes(operation) && { 'x-keyrum-consistency': 'linearizable' }),
   },
+}).catch((error) => {
+  throw Object.assign(requestError(error), { call: { region, operation, input } });
 });
 
 /**

@@ -3,10 +3,30 @@
 import { h, redraw } from './dom.js';
 import { field } from './widgets.js';
 
-/** Returns a field for a tag's key, which rejects the prefix that AWS reserves. @param {Record<string, any>} properties */
-export function tagKeyInput(properties) {
-  const input = h('input', { maxLength: 128, ...properties });
-  input.addEventListener('input', () => input.setCustomValidity(/^aws:/i.test(input.value) ? 'Tag keys that start with aws: are reserved for AWS.' : ''));
+/** A character that no tag may contain. Source: AWS General Reference, "Tag naming limits and requirements". */
+const FORBIDDEN = /[^\p{L}\p{N}\p{Z}+\-=._:/@]/u;
+
+/**
+ * Returns why KMS would reject a tag's key or value, or an empty string. KMS itself responds only with "Invalid tag".
+ * @param {'key' | 'value'} kind
+ * @param {string} text
+ */
+export function tagProblem(kind, text) {
+  if (kind === 'key' && /^aws:/i.test(text)) return 'Tag keys that start with aws: are reserved for AWS.';
+  const [character] = FORBIDDEN.exec(text) ?? [];
+  return character ? `The tag ${kind} “${text}” contains ${JSON.stringify(character)}. Use only letters, digits, spaces and + - = . _ : / @` : '';
+}
+
+/**
+ * Returns a field for a tag's key or value, which rejects what KMS would reject.
+ * @param {'key' | 'value'} kind
+ * @param {Record<string, any>} [properties]
+ */
+export function tagInput(kind, properties) {
+  const input = h('input', { maxLength: kind === 'key' ? 128 : 256, ...properties });
+  const validate = () => input.setCustomValidity(tagProblem(kind, input.value));
+  input.addEventListener('input', validate);
+  validate();
   return input;
 }
 
@@ -25,8 +45,8 @@ export function tagEditor(state, onChange) {
     state.typedTag = [name.value, value.value];
     name.required = value.value !== '';
   };
-  const name = tagKeyInput({ value: state.typedTag?.[0] ?? '', oninput, onkeydown });
-  const value = h('input', { maxLength: 256, value: state.typedTag?.[1] ?? '', oninput, onkeydown });
+  const name = tagInput('key', { value: state.typedTag?.[0] ?? '', oninput, onkeydown });
+  const value = tagInput('value', { value: state.typedTag?.[1] ?? '', oninput, onkeydown });
   const list = h('ul', { class: 'rows' });
   const draw = () => redraw(list, state.tags.map((tag) => h('li', null, h('span', null, h('b', null, tag[0]), ` ${tag[1]}`), h('button', {
     type: 'button', class: 'small', 'aria-label': `Remove the tag ${tag[0]}`,
@@ -37,18 +57,20 @@ export function tagEditor(state, onChange) {
       onChange();
     },
   }, 'Remove'))));
-  function add() {
-    if (!name.reportValidity()) return;
+  function moveToList() {
     state.tags = tagsOf(state).map(({ TagKey, TagValue }) => [TagKey, TagValue]);
     name.value = value.value = '';
     oninput();
+  }
+  function add() {
+    if (!name.reportValidity() || !value.reportValidity()) return;
+    moveToList();
     name.focus();
     draw();
     onChange();
   }
-  state.tags = tagsOf(state).map(({ TagKey, TagValue }) => [TagKey, TagValue]);
-  if (name.value) name.value = value.value = '';
   oninput();
+  if (name.value && name.validity.valid && value.validity.valid) moveToList();
   draw();
   return {
     value: () => tagsOf(state),

@@ -1,6 +1,7 @@
 // The What if page: the Region evaluates a request with its current policies, identities and grants, without executing it.
 
 import { keyrumDataCommand } from './commands.js';
+import { requestText, withoutSecrets } from './denials.js';
 import { fill, h, redraw } from './dom.js';
 import { inWords } from './policy.js';
 import { address } from './route.js';
@@ -83,31 +84,7 @@ async function explain(region, question, signal) {
   return { explained: await act('explain', { region, question: sent }, signal), added: isUndeclared ? [[UNDECLARED_ROLE, principal]] : [] };
 }
 
-/** Request members that are evaluated, but never put into the address. */
-const SECRETS = ['GrantToken', 'GrantTokens', 'Plaintext', 'Message', 'KeyStorePassword', 'XksProxyAuthenticationCredential', 'ImportToken', 'EncryptedKeyMaterial'];
-
 const CHANGED = 'The request has changed. Choose Evaluate to check it.';
-
-/** @param {Record<string, any>} request */
-const requestText = (request) => (Object.keys(request).length ? JSON.stringify(request) : '');
-
-/**
- * Returns the address of the page that repeats a denied request.
- * @param {string} region
- * @param {{ principal: string, operation: string, request: Record<string, any>, conditions: Record<string, string[]>, omitted: string[] }} question
- */
-export function whatIfAddress(region, { principal, operation, request, conditions, omitted }) {
-  const { KeyId: key = '', ...rest } = request;
-  const context = Object.entries(rest.EncryptionContext ?? {});
-  // A context that does not fit the form name=value stays in the JSON.
-  const fitsLines = context.every(([name, value]) => /^[^=\r\n]+$/.test(name) && !/[\r\n]/.test(value));
-  if (fitsLines) delete rest.EncryptionContext;
-  return address(['what-if', region, principal, operation, key], {
-    context: fitsLines ? context.map((pair) => pair.join('=')).join('\n') : '',
-    conditions: Object.entries(conditions).flatMap(([name, values]) => values.map((value) => `${name}=${value}`)).join('\n'),
-    request: requestText(rest), omitted: omitted.join(', '),
-  });
-}
 
 /**
  * @param {HTMLElement} main
@@ -138,7 +115,7 @@ export function whatIfView(main, { region, path: [principal = '', operation = ''
     const [service, sourceArn] = [via.value.trim(), source.value.trim()];
     const here = address(['what-if', region, ...operands], {
       via: service, source: sourceArn, context: context.value, conditions: conditions.value, omitted: parameters.get('omitted') ?? '',
-      request: requestText(Object.fromEntries(Object.entries(request).filter(([name]) => !SECRETS.includes(name)))),
+      request: requestText(withoutSecrets(request)),
     });
     if (isSubmitted && here !== location.hash) history.pushState(null, '', here);
     const question = {
@@ -192,5 +169,10 @@ export function whatIfView(main, { region, path: [principal = '', operation = ''
     }, signal);
   }
   if (principal && operation) tryToEvaluate(false);
-  else if (!principal) whoAmI(region).then(({ Arn }) => (who.value ||= Arn), requestError);
+  if (principal) return;
+  whoAmI(region).then(({ Arn }) => {
+    if (who.value) return;
+    who.value = Arn;
+    if (operation) tryToEvaluate(false);
+  }, requestError);
 }

@@ -1,5 +1,6 @@
 // Small elements that several views share.
 
+import { denialLink } from './denials.js';
 import { byId, fill, h, redraw, setText } from './dom.js';
 import { watch } from './store.js';
 
@@ -164,7 +165,7 @@ let hideTimer = 0;
 
 /**
  * Reports the result of an action, with its equivalent command.
- * @param {string} message
+ * @param {Part | Part[]} message
  * @param {{ bad?: boolean, command?: Command }} [options]
  */
 export function notify(message, { bad = false, command } = {}) {
@@ -188,7 +189,7 @@ export function notify(message, { bad = false, command } = {}) {
  * Returns the message of a failed query, which also says whether older data is still shown.
  * @param {Result<unknown>} result
  */
-export const queryError = ({ value, error }) => error && h('p', { class: 'trouble' }, error.message, value === undefined ? '' : ' The data below may be out of date.');
+export const queryError = ({ value, error }) => error && h('p', { class: 'trouble' }, error.message, denialLink(error), value === undefined ? '' : ' The data below may be out of date.');
 
 /**
  * Returns an element that shows a query's current result.

@@ -3,9 +3,11 @@
 
 import { requireUnused, withPrefix } from './aliases.js';
 import { kmsCommand } from './commands.js';
+import { denialLink } from './denials.js';
 import { writeError } from './dialog.js';
 import { fill, h } from './dom.js';
-import { creationCalls, deleteDraft, firstIncompleteStep, loadDraft, saveDraft } from './draft.js';
+import { creationCalls, firstIncompleteStep, loadDraft, saveDraft } from './draft.js';
+import { lockoutCheck } from './policy-edit.js';
 import { address, keyAddress } from './route.js';
 import { kms, requestError } from './server.js';
 import { unavailable } from './store.js';
@@ -23,13 +25,18 @@ const LABELS_STEP = 1;
 export function wizardView(main, { region, path: [store = ''], parameters, signal }) {
   const id = parameters.get('draft') ?? Date.now().toString(36);
   const draft = loadDraft(id, region);
+  if (draft.isCreated) {
+    // The browser's Back button has led to a step of a key that exists.
+    location.replace(address(['keys', region]));
+    return;
+  }
   const step = Math.max(0, Math.min(Math.floor(Number(parameters.get('step'))) - 1 || 0, STEPS.length - 1, firstIncompleteStep(draft)));
   const isLast = step === STEPS.length - 1;
   const addressOf = (/** @type {number} */ nth) => address(['create', region], { draft: id, step: nth + 1 });
   history.replaceState(null, '', addressOf(step));
 
-  let isCreated = false;
-  const save = () => void (isCreated || saveDraft(id, draft));
+  const save = () => saveDraft(id, draft);
+  const checkLockout = lockoutCheck('Create key');
   /** @type {(() => void)[]} */
   const commits = [];
   const leave = () => {
@@ -54,11 +61,12 @@ export function wizardView(main, { region, path: [store = ''], parameters, signa
     const policy = /** @type {HTMLTextAreaElement} */ (form.elements.namedItem('policy')).value;
     const [creation, naming] = creationCalls(draft, region, policy);
     await checkAlias();
-    // The user may have canceled during the check.
+    await checkLockout(creation);
+    // The user may have canceled during the checks.
     if (signal.aborted) return;
     const { KeyMetadata: key } = await kms(region, creation.operation, creation.input);
-    isCreated = true;
-    deleteDraft(id);
+    draft.isCreated = true;
+    save();
     const input = { ...naming.input, TargetKeyId: key.KeyId };
     try {
       await kms(region, naming.operation, input);
@@ -81,10 +89,10 @@ export function wizardView(main, { region, path: [store = ''], parameters, signa
       if (!signal.aborted) go(step + 1);
     } catch (thrown) {
       const error = requestError(thrown);
-      fill(failure, error.unknown ? `${error.message} The key may have been created. Check the list of keys before you retry.` : error.message);
+      fill(failure, error.unknown ? `${error.message} The key may have been created. Check the list of keys before you retry.` : error.message, denialLink(error));
       if (error.code === 'AliasExists') document.getElementById('alias')?.focus();
     } finally {
-      setBusy(isCreated);
+      setBusy(draft.isCreated);
     }
   }
 

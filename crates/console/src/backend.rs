@@ -7,31 +7,29 @@
 //! Changes to keys are KMS requests and do not pass through here. Changes to nodes, links and clocks use the same
 //! operations as the command line.
 
+mod faults;
 mod node_queries;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use keyrum_control::admin_client::AdminClient;
 use keyrum_control::api::ClockAdvance;
+use keyrum_control::clock::ClockReport;
 use keyrum_control::controller::{Controller, LocalCluster};
-use keyrum_control::discovery::leader::OrLeader;
 use keyrum_control::explain::explain;
-use keyrum_control::faults::{FaultRequest, FaultSpec, OutageMode};
+use keyrum_control::faults::{FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, JsonResult, parse_body, respond, respond_detached};
 use keyrum_control::{ControlError, history, status};
 use keyrum_endpoint::HookResponse;
-use keyrum_endpoint::api_faults::ApiFaultEffect;
-use keyrum_peers::faults::{Direction, NodeOrRegion};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::RequestFeed;
 use keyrum_server::admin::identities::IdentityList;
 use keyrum_types::{PrincipalName, Region};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
 
+use self::faults::Faults;
 use crate::cluster_sample::ClusterSample;
 
 /// A request's query parameters.
@@ -45,34 +43,15 @@ pub(crate) struct Backend {
     cluster: LocalCluster,
     controller: Controller,
     mock_stores: Value,
-    /// The faults that the console has injected, with their numbers. Locked during an injection.
-    injected: Arc<Mutex<Vec<(FaultSpec, u64)>>>,
+    faults: Faults,
     /// The requests that the proxy in this process has failed itself.
     pub(crate) proxy_feed: RequestFeed,
-}
-
-/// A network partition of a link, or a network delay on it.
-#[derive(Deserialize)]
-struct LinkFault {
-    /// One end of the link.
-    party: NodeOrRegion,
-    /// The other end of the link. Without it, the fault affects all links of `party`.
-    other: Option<NodeOrRegion>,
-    /// The delay to add. Without it, the fault is a partition.
-    later_by_ms: Option<u64>,
 }
 
 /// The Region to inject a fault into.
 #[derive(Deserialize)]
 struct InRegion {
     region: Region,
-}
-
-/// The fraction of a Region's KMS requests to throttle.
-#[derive(Deserialize)]
-struct Throttle {
-    region: Region,
-    share: f64,
 }
 
 /// The fault to clear.
@@ -84,13 +63,14 @@ struct FaultNumber {
 impl Backend {
     pub(crate) fn new(world: &World, cluster: LocalCluster, mock_stores: Value) -> Self {
         let records_always = true;
+        let controller = Controller::Local(cluster.clone());
         Self {
             proxy_feed: RequestFeed::new(records_always),
             world: world.clone(),
-            controller: Controller::Local(cluster.clone()),
+            faults: Faults::new(controller.clone()),
+            controller,
             cluster,
             mock_stores,
-            injected: Arc::default(),
         }
     }
 
@@ -110,7 +90,7 @@ impl Backend {
     async fn view(&self, view: &str, query: &Query) -> JsonResult {
         match view {
             "cluster" => Ok(json!({ "regions": self.sample().await?.full_json() })),
-            "faults" => self.faults().await,
+            "faults" => self.faults.list().await,
             "failover" => {
                 let request = query.get("request").map_or("{}", String::as_str);
                 let request = parse_body(request.as_bytes())?;
@@ -149,29 +129,34 @@ impl Backend {
     }
 
     /// Executes an action by name. `hold` holds back the messages between Regions, `step` delivers one of them, `heal`
-    /// clears a fault, and `nodes` controls a node's process or clears all faults.
+    /// clears a fault, `nodes` controls a node's process or clears all faults, and `level` aligns the Regions' clocks.
     async fn execute(&self, action: &str, body: &[u8]) -> JsonResult {
         match action {
-            "nodes" if parse_body::<Value>(body)?["do"] == "heal" => self.heal(None).await,
-            "heal" => self.heal(Some(parse_body::<FaultNumber>(body)?.number)).await,
-            "hold" => self.inject(FaultSpec::Hold { key: None, pending_rotations: false }).await,
+            "nodes" if parse_body::<Value>(body)?["do"] == "heal" => self.faults.heal(None).await,
+            "heal" => self.faults.heal(Some(parse_body::<FaultNumber>(body)?.number)).await,
+            "hold" => self.faults.inject(FaultSpec::Hold { key: None, pending_rotations: false }).await,
             "outage" => {
                 let InRegion { region } = parse_body(body)?;
                 let mode = OutageMode::default();
-                self.inject(FaultSpec::Outage { region, mode, kms_only: false, all_services: None }).await
+                self.faults.inject(FaultSpec::Outage { region, mode, kms_only: false, all_services: None }).await
             }
             "lag" => {
                 let InRegion { region } = parse_body(body)?;
-                self.inject(FaultSpec::Lag { region: Some(region) }).await
+                self.faults.inject(FaultSpec::Lag { region: Some(region) }).await
             }
-            "throttle" => self.throttle(parse_body(body)?).await,
+            "links" => self.faults.cut(parse_body(body)?).await,
+            "delay" => self.faults.delay(parse_body(body)?).await,
+            "throttle" => self.faults.throttle(parse_body(body)?).await,
             "step" => Ok(json!(self.controller.step().await?)),
             "nodes" => {
                 let done = self.controller.control_node(parse_body(body)?).await?;
                 Ok(json!({ "done": [done.message] }))
             }
-            "clock" => self.advance_clocks(parse_body(body)?).await,
-            "links" => self.inject_link_fault(parse_body(body)?).await,
+            "clock" => {
+                let advance: ClockAdvance = parse_body(body)?;
+                clock_response(&self.controller.advance_clock(advance.by_ms.get()).await?)
+            }
+            "level" => clock_response(&self.controller.align_clocks().await?),
             "explain" => {
                 let request: node_queries::ExplainRequest = parse_body(body)?;
                 let cluster = self.cluster.find().await?;
@@ -179,24 +164,6 @@ impl Backend {
             }
             _ => Err(not_found(action)),
         }
-    }
-
-    /// Returns each holder's part of each active fault, with a `summary` of the whole fault.
-    async fn faults(&self) -> JsonResult {
-        let report = self.controller.faults().await?;
-        let summaries = report.summaries();
-        let parts = report.faults.iter().map(|part| {
-            let whole = summaries.iter().find(|whole| whole.number == part.number);
-            json!({
-                "node": part.holder,
-                "what": part.description,
-                "number": part.number,
-                "kind": part.fault,
-                "with": part.details["with"],
-                "summary": whole.map(|whole| &whole.description),
-            })
-        });
-        Ok(json!({ "faults": parts.collect::<Vec<_>>() }))
     }
 
     /// Returns the status of every node.
@@ -252,75 +219,25 @@ impl Backend {
         let message = "cannot list the identities, because no node responds";
         Err(HttpError(503, message.to_owned()))
     }
+}
 
-    async fn advance_clocks(&self, request: ClockAdvance) -> JsonResult {
-        let report = self.controller.advance_clock(request.by_ms.get()).await?;
-        if let Some(error) = report.error() {
-            return Err(HttpError(503, error));
-        }
-        let moved = report.moved.iter().map(|(region, clock)| {
-            json!({
-                "region": region,
-                "now_ms": clock.region_clock_ms,
-                "keys_deleted": clock.keys_deleted,
-                "keys_rotated": clock.keys_rotated,
-            })
-        });
-        Ok(json!({ "moved": moved.collect::<Vec<_>>() }))
+/// Returns the time of each Region whose clock has moved, and the `problem` of the others. Fails if none has moved.
+fn clock_response(report: &ClockReport) -> JsonResult {
+    if let Some(error) = report.error()
+        && report.moved.is_empty()
+    {
+        return Err(HttpError(503, error));
     }
 
-    async fn inject_link_fault(&self, fault: LinkFault) -> JsonResult {
-        let ends = [fault.party].into_iter().chain(fault.other);
-        let targets = ends.map(OrLeader::Named).collect();
-        let direction = Direction::Both;
-        let spec = match fault.later_by_ms {
-            None => FaultSpec::Cut { targets, direction, clients: false, shape: None },
-            Some(by_ms) => FaultSpec::Delay { targets, direction, clients: false, by_ms, jitter_ms: 0 },
-        };
-        self.inject(spec).await
-    }
-
-    /// Injects a fault, unless the same one is still active from an earlier click.
-    async fn inject(&self, spec: FaultSpec) -> JsonResult {
-        let mut injected = self.injected.lock().await;
-        if let Some(position) = injected.iter().position(|(earlier, _)| *earlier == spec) {
-            let number = injected[position].1;
-            if self.controller.faults().await?.faults.iter().any(|part| part.number == number) {
-                return Ok(json!({ "number": number }));
-            }
-            injected.swap_remove(position);
-        }
-        let number = self.controller.inject(FaultRequest { spec: spec.clone(), for_ms: None }).await?.number;
-        if let Some(number) = number {
-            injected.push((spec, number));
-        }
-        Ok(json!({ "number": number }))
-    }
-
-    async fn throttle(&self, Throttle { region, share }: Throttle) -> JsonResult {
-        let fault = FaultSpec::Answer {
-            answer: ApiFaultEffect::Error("ThrottlingException".to_owned()),
-            operations: Vec::new(),
-            region: Some(region),
-            key: None,
-            caller: None,
-            share: Some(share),
-            seed: None,
-            times: None,
-            after_change: false,
-        };
-        self.inject(fault).await
-    }
-
-    /// Clears one fault. Without a number, clears all faults and also restarts and resumes nodes.
-    async fn heal(&self, number: Option<u64>) -> JsonResult {
-        let healed = self.controller.heal(number).await?;
-        if healed.failed.is_empty() {
-            Ok(json!({ "done": healed.done }))
-        } else {
-            Err(HttpError(409, healed.failed.join("; ")))
-        }
-    }
+    let moved = report.moved.iter().map(|(region, clock)| {
+        json!({
+            "region": region,
+            "now_ms": clock.region_clock_ms,
+            "keys_deleted": clock.keys_deleted,
+            "keys_rotated": clock.keys_rotated,
+        })
+    });
+    Ok(json!({ "moved": moved.collect::<Vec<_>>(), "problem": report.error() }))
 }
 
 /// Parses an optional query parameter.

@@ -43,7 +43,7 @@ impl ClusterSample {
         })
     }
 
-    /// Groups the nodes by Region. `status` selects the part of each node's status to include.
+    /// Groups the nodes by Region. `status` selects the fields of each node's status to include.
     fn regions_json(&self, status: impl Fn(&NodeReport) -> Value) -> Value {
         let regions = self.region_order.iter().map(|name| {
             let reports = self.reports.iter();
@@ -59,11 +59,14 @@ impl ClusterSample {
     fn node_json(&self, report: &NodeReport, status: Value) -> Value {
         // The process of a node that merely does not respond may still be alive, so the node is shown as running.
         let is_running = report.process_state.should_respond();
-        let is_unresponsive = is_running && report.status.is_none();
+        let trouble = match &report.problem {
+            None if is_running && report.status.is_none() => Some("the node does not respond"),
+            problem => problem.as_deref(),
+        };
         let mut node = json!({
             "id": report.node.id,
             "condition": if is_running { &ProcessState::Running } else { &report.process_state },
-            "trouble": report.problem.as_deref().or(is_unresponsive.then_some("the node does not respond")),
+            "trouble": trouble,
         });
         node["status"] = status;
         node

@@ -81,10 +81,12 @@ const FILES: &[(&str, &str)] = page_files![
     "aliases.js",
     "banners.js",
     "call-aliases.js",
+    "call-details.js",
     "calls.js",
     "cluster.js",
     "commands.js",
     "console.css",
+    "denials.js",
     "dialog.js",
     "diff.js",
     "dom.js",
@@ -94,6 +96,7 @@ const FILES: &[(&str, &str)] = page_files![
     "families.js",
     "faults.js",
     "format.js",
+    "grants.js",
     "health.js",
     "history.js",
     "icon.svg",
@@ -209,8 +212,12 @@ impl ConsoleHandler for Console {
 
     fn event_stream(self: Arc<Self>, request: &IncomingRequest) -> BoxFuture<'_, Option<EventStream>> {
         Box::pin(async move {
+            if request.parts.method != Method::GET {
+                return None;
+            }
             let name = request.parts.uri.path().strip_prefix(CONSOLE_PATH)?;
-            let live_view = LiveView::find_by_name(name).filter(|_| request.parts.method == Method::GET)?;
+            let live_view = LiveView::find_by_name(name)?;
+
             // An ordinary request for the view checks access and the parameters first.
             match self.respond(request).await {
                 ConsoleOutcome::Response(response) if response.status().is_success() => {

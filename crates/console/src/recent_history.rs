@@ -95,7 +95,7 @@ impl RecentHistory {
     }
 }
 
-/// The part of the timeline that a sampling task polls.
+/// The view that a sampling task polls.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PolledView {
     Cluster,
@@ -201,8 +201,10 @@ pub(super) async fn sample_calls(world: World, calls: Weak<RequestMetrics>, hist
 
 async fn fetch_view(backend: &Arc<Backend>, view: &str) -> Option<Value> {
     let response = backend.handle_get(view, BTreeMap::new()).await;
-    let json = (response.status == 200).then(|| serde_json::from_str(&response.json));
-    json.and_then(Result::ok)
+    if response.status != 200 {
+        return None;
+    }
+    serde_json::from_str(&response.json).ok()
 }
 
 /// Appends `value` if it differs from the last entry. Removes the entries before the retention window, except the last
