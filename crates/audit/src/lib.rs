@@ -104,9 +104,9 @@ pub struct AuditError {
 
 /// The audit trail of one node. Clones are cheap and share the same trail.
 #[derive(Clone)]
-pub struct Audit(Arc<Inner>);
+pub struct Audit(Arc<AuditState>);
 
-struct Inner {
+struct AuditState {
     service: Service,
     trail: Trail,
     timeline: Timeline,
@@ -182,7 +182,7 @@ impl Audit {
 
         let mut event_id_base = [0; 16];
         world.entropy.fill(&mut event_id_base);
-        let audit = Self(Arc::new(Inner {
+        let audit = Self(Arc::new(AuditState {
             service,
             trail,
             timeline,
@@ -199,17 +199,17 @@ impl Audit {
     /// Writes the outstanding records if possible, saves a checkpoint and closes the files. The node must still be
     /// running, but must have stopped accepting requests.
     pub async fn stop(&self) {
-        let inner = &self.0;
+        let audit = &self.0;
         if timeout(FLUSH_TIMEOUT, self.wait_for_applied_entries()).await.is_err() {
             tracing::warn!(
                 "shutting down before the audit trail has records for all committed writes; the missing records \
                  will be written at the next start"
             );
         }
-        inner.closing.send_replace(true);
-        let last_recorded_index = *inner.recorded_through.borrow();
-        inner.trail.save_checkpoint(&inner.timeline, last_recorded_index).await;
-        inner.trail.close().await;
+        audit.closing.send_replace(true);
+        let last_recorded_index = *audit.recorded_through.borrow();
+        audit.trail.save_checkpoint(&audit.timeline, last_recorded_index).await;
+        audit.trail.close().await;
     }
 
     /// Waits until the records of the entries that this node has applied have been written.
@@ -332,11 +332,11 @@ fn request_details(region: &Region) -> Vec<u8> {
 ///
 /// `written_ids` holds the IDs of the records written since the last checkpoint. Those records are skipped.
 async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
-    let inner = &audit.0;
-    let group = inner.service.group().clone();
+    let audit = &audit.0;
+    let group = audit.service.group().clone();
     let mut applied = group.applied();
-    let mut closing = inner.closing.subscribe();
-    let mut last_recorded_index = *inner.recorded_through.borrow();
+    let mut closing = audit.closing.subscribe();
+    let mut last_recorded_index = *audit.recorded_through.borrow();
     let mut last_checkpoint = Instant::now();
     let mut gap_since: Option<Instant> = None;
     let mut lines = Vec::new();
@@ -375,15 +375,15 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
         // Write the batch's records, and look for more entries immediately.
         if batch.through > last_recorded_index {
             lines.clear();
-            append_records(inner, &batch.entries, &mut written_ids, &mut lines);
-            if !lines.is_empty() && !inner.trail.write_and_wait(&lines).await {
+            append_records(audit, &batch.entries, &mut written_ids, &mut lines);
+            if !lines.is_empty() && !audit.trail.write_and_wait(&lines).await {
                 return;
             }
             last_recorded_index = batch.through;
-            inner.recorded_through.send_replace(last_recorded_index);
+            audit.recorded_through.send_replace(last_recorded_index);
             if last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
                 last_checkpoint = Instant::now();
-                inner.trail.save_checkpoint(&inner.timeline, last_recorded_index).await;
+                audit.trail.save_checkpoint(&audit.timeline, last_recorded_index).await;
             }
             continue;
         }
@@ -396,11 +396,16 @@ async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
 }
 
 /// Appends the records of `entries` to `lines`. Skips each record in `written_ids`, and removes its ID from that set.
-fn append_records(inner: &Inner, entries: &[HistoryEntry], written_ids: &mut BTreeSet<[u8; 16]>, lines: &mut Vec<u8>) {
-    let group = inner.service.group();
+fn append_records(
+    audit: &AuditState,
+    entries: &[HistoryEntry],
+    written_ids: &mut BTreeSet<[u8; 16]>,
+    lines: &mut Vec<u8>,
+) {
+    let group = audit.service.group();
     let state = group.state();
-    let scope = HistoryScope { timeline: &inner.timeline, region: group.region() };
-    for entry in entries.iter().filter(|entry| !inner.timeline.predates_rewind(entry)) {
+    let scope = HistoryScope { timeline: &audit.timeline, region: group.region() };
+    for entry in entries.iter().filter(|entry| !audit.timeline.predates_rewind(entry)) {
         history::build_records(scope, &state, entry, |record, recipient, shared_event_id| {
             if !written_ids.remove(&record.event_id) {
                 record.write(lines, recipient, shared_event_id);

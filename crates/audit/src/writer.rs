@@ -80,7 +80,7 @@ struct Buffer {
 }
 
 /// The state that requests share with the writer task.
-struct Shared {
+struct TrailState {
     buffer: Mutex<Buffer>,
     wake: Notify,
     progress: watch::Sender<Progress>,
@@ -100,13 +100,13 @@ pub(crate) enum PreparedLines {
 /// The buffered writer of a node's audit records. Dropping it aborts the writer task, whereas [`Trail::close`] first
 /// writes the buffered records.
 pub(crate) struct Trail {
-    shared: Arc<Shared>,
+    shared: Arc<TrailState>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Trail {
     pub(crate) fn start(storage: Arc<SharedStorage>, required: bool) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TrailState {
             buffer: Mutex::default(),
             wake: Notify::new(),
             progress: watch::Sender::default(),
@@ -360,7 +360,7 @@ fn add_to_buffer(buffer: &mut Buffer, lines: &[u8]) -> u64 {
 }
 
 /// Writes the buffer to storage in batches until the trail is closed.
-async fn run_writer(shared: Arc<Shared>) {
+async fn run_writer(shared: Arc<TrailState>) {
     // Two vectors take turns as the buffer, so that a batch needs no allocation.
     let mut spare = Vec::new();
     loop {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use hyper::Method;
 use hyper::body::Bytes;
 use keyrum_endpoint::HookResponse;
-use keyrum_endpoint::call_log::{CallFilter, CallPart};
+use keyrum_endpoint::call_log::{CallFilter, CallSelection};
 use keyrum_node::topology::{Credentials, Topology};
 use keyrum_runtime::BoxFuture;
 use keyrum_server::protocol::form::form_pairs;
@@ -259,7 +259,7 @@ pub fn parse_call_filter(query: &str) -> Result<CallFilter, HttpError> {
     }
 
     if limit.is_some() || marker.is_some() {
-        filter.part = CallPart::Page { limit: limit.unwrap_or(usize::MAX), marker };
+        filter.selection = CallSelection::Page { limit: limit.unwrap_or(usize::MAX), marker };
     }
     Ok(filter)
 }

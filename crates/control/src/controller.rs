@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use hyper::Method;
 use keyrum_endpoint::api_faults::{ApiOperation, operation_named};
-use keyrum_endpoint::call_log::{CallFilter, CallList, CallPart, RerunInputs};
+use keyrum_endpoint::call_log::{CallFilter, CallList, CallSelection, RerunInputs};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::NodeName;
 use keyrum_server::ApiService;
@@ -139,8 +139,8 @@ impl LocalCluster {
         }
     }
 
-    pub(crate) async fn calls_in(&self, part: CallPart) -> Result<CallList, ControlError> {
-        self.calls(CallFilter { part, ..CallFilter::default() }).await
+    pub(crate) async fn calls_in(&self, selection: CallSelection) -> Result<CallList, ControlError> {
+        self.calls(CallFilter { selection, ..CallFilter::default() }).await
     }
 
     pub(crate) async fn rerun_inputs(&self, number: u64) -> Result<Option<RerunInputs>, ControlError> {
@@ -419,7 +419,7 @@ impl Controller {
                 let region = filter.region.map(|name| format!("region={name}"));
                 let explain = filter.explain.then(|| "explain=true".to_owned());
                 let mut query: Vec<_> = operation.into_iter().chain(region).chain(explain).collect();
-                if let CallPart::Page { limit, marker } = filter.part {
+                if let CallSelection::Page { limit, marker } = filter.selection {
                     query.push(format!("limit={limit}"));
                     query.extend(marker.map(|marker| format!("marker={marker}")));
                 }

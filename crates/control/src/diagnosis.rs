@@ -19,7 +19,7 @@ mod tests;
 
 use std::time::Duration;
 
-use keyrum_endpoint::call_log::{CallList, CallPart, LoggedCall};
+use keyrum_endpoint::call_log::{CallList, CallSelection, LoggedCall};
 use keyrum_types::escape_for_terminal;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -109,7 +109,7 @@ impl Diagnosis {
 /// Returns the report of the test that has run since the last reset.
 pub(crate) async fn diagnose(cluster: &LocalCluster, request: DiagnosisRequest) -> Result<Diagnosis, ControlError> {
     let (ledger, _) = cluster.ledger(LedgerRequest::List).await?;
-    let log = cluster.calls_in(CallPart::Report(request.request_ids.clone())).await?;
+    let log = cluster.calls_in(CallSelection::Report(request.request_ids.clone())).await?;
     let own_calls = calls_of_test(&log, &request);
     let choice = Choice::new(&log.calls, own_calls, &request);
 
@@ -136,7 +136,7 @@ fn calls_of_test<'l>(log: &'l CallList, request: &DiagnosisRequest) -> &'l [Logg
 
 /// Returns whether a request has failed since the last reset, has not waited for a key, or has left a page unread.
 pub(crate) async fn has_failed_call(cluster: &LocalCluster) -> Result<bool, ControlError> {
-    let log = cluster.calls_in(CallPart::Report(Vec::new())).await?;
+    let log = cluster.calls_in(CallSelection::Report(Vec::new())).await?;
     // An early use of a rotation has no other trace.
     let has_notes = !log.other_failures.is_empty() || !log.missed_waits.is_empty();
     Ok(log.calls.iter().any(has_failed) || has_notes || !findings::of(&log.calls).is_empty())
@@ -152,7 +152,7 @@ pub async fn diagnose_briefly(
     let (ledger, _) = cluster.ledger(LedgerRequest::List).await?;
     let log = match own_calls {
         Some(log) => log,
-        None => cluster.calls_in(CallPart::Report(request.request_ids.clone())).await?,
+        None => cluster.calls_in(CallSelection::Report(request.request_ids.clone())).await?,
     };
     let mut calls = shortened([&log.other_failures[..], &log.missed_waits].concat(), NOTES_MAX);
     calls.extend(listing::calls(&log, &log.calls, &Form::Brief));
@@ -164,7 +164,7 @@ pub(crate) async fn explain_recent(cluster: &LocalCluster, calls: &mut [LoggedCa
     if !calls.iter().any(has_failed) {
         return Ok(());
     }
-    let rerunnable = cluster.calls_in(CallPart::Rerunnable).await?.calls;
+    let rerunnable = cluster.calls_in(CallSelection::Rerunnable).await?.calls;
     let is_rerunnable = |call: &LoggedCall| rerunnable.iter().any(|kept| kept.request_id == call.request_id);
     let (ledger, _) = cluster.ledger(LedgerRequest::List).await?;
     let explainer = Explainer::new(cluster, &ledger, Instant::now() + RERUN_TIME_MAX).await?;
@@ -177,7 +177,7 @@ pub(crate) async fn explain_recent(cluster: &LocalCluster, calls: &mut [LoggedCa
 
 /// Returns the explanation of the failed call with a request ID. Only a test cluster has one, for its recent calls.
 pub async fn explain_request(cluster: &LocalCluster, request_id: &str) -> Result<Vec<String>, ControlError> {
-    let mut calls = match cluster.calls_in(CallPart::Request(request_id.to_owned())).await {
+    let mut calls = match cluster.calls_in(CallSelection::Request(request_id.to_owned())).await {
         Ok(log) => log.calls,
         Err(ControlError::Conflict(_)) => return Ok(Vec::new()),
         Err(error) => return Err(error),

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use keyrum_endpoint::api_faults::ApiFaultCount;
-use keyrum_endpoint::call_log::{CallList, CallPart, LoggedCall};
+use keyrum_endpoint::call_log::{CallList, CallSelection, LoggedCall};
 use keyrum_types::{Region, escape_for_terminal};
 use serde::Deserialize;
 
@@ -65,7 +65,7 @@ pub(crate) async fn take_kept(cluster: &LocalCluster) -> Result<Vec<String>, Con
 async fn notices(cluster: &LocalCluster, request: LedgerRequest) -> Result<Vec<String>, ControlError> {
     let (entries, misaddressed) = cluster.ledger(request).await?;
     let needs_calls = entries.iter().any(|entry| entry.at_endpoint.is_some() && may_be_idle(entry));
-    let calls = if needs_calls { cluster.calls_in(CallPart::All).await? } else { CallList::default() };
+    let calls = if needs_calls { cluster.calls_in(CallSelection::All).await? } else { CallList::default() };
 
     let mut lines = Vec::new();
     for entry in &entries {

@@ -35,7 +35,7 @@ use keyrum_server::{ApiAction, ApiRequest, ApiService};
 use keyrum_types::{Region, escape_for_terminal};
 use serde::{Deserialize, Serialize};
 
-pub use listing::{CallFilter, CallList, CallPart, PageMarker};
+pub use listing::{CallFilter, CallList, CallSelection, PageMarker};
 pub use other_failures::OtherFailure;
 use other_failures::OtherFailures;
 use repetitions::{Fingerprint, OpenFailures};

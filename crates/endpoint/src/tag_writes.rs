@@ -35,7 +35,7 @@ pub(crate) fn change_of(request: &ApiRequest<'_>) -> Option<Change> {
     }
 }
 
-/// A part of a change.
+/// One step of a change.
 #[derive(Clone, Copy)]
 pub(crate) struct Step {
     /// The ID of the client's request, which the audit records of all steps share.

@@ -70,7 +70,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 pub use identities::{IdentitiesForm, IdentityFileError};
-pub use recovery::{Chunk, RecoveryRequest, decode_key_views, recovery_body, recovery_record};
+pub use recovery::{Chunk, RecoveryRequest, decode_key_views, decode_recovery_body, recovery_body};
 
 use self::bodies::{
     AddMemberRequest, AdvanceClockRequest, AppliedResponse, ClockAdvanceResult, ErrorResponse, MemberRequest,

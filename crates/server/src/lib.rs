@@ -30,7 +30,7 @@ pub mod tagging;
 
 pub use admin::{
     Admin, Chunk, HostRouteHandler, HostRoutes, IdentitiesForm, IdentityFileError, RecoveryRequest, decode_key_views,
-    history, recovery_body, recovery_record,
+    decode_recovery_body, history, recovery_body,
 };
 pub use api_request::{ApiAction, ApiRequest, ApiService};
 pub use backend::Backend;

@@ -91,10 +91,10 @@ fn decode(selection: &str) -> Option<SelectedRole> {
 }
 
 fn unescape(field: &str) -> Option<String> {
-    let mut parts = field.split('_');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, literal) = part.split_at_checked(2)?;
+    let mut pieces = field.split('_');
+    let mut bytes = pieces.next()?.as_bytes().to_vec();
+    for piece in pieces {
+        let (digits, literal) = piece.split_at_checked(2)?;
         bytes.push(u8::from_str_radix(digits, 16).ok()?);
         bytes.extend_from_slice(literal.as_bytes());
     }

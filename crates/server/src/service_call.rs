@@ -26,7 +26,7 @@ const AWS_ADDRESS: Ipv4Addr = Ipv4Addr::new(72, 21, 192, 1);
 const SERVICE_BYTES_MAX: usize = 128;
 const ARN_BYTES_MAX: usize = 2_048;
 
-/// The part that AWS services have in a request.
+/// How AWS services are involved in a request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ServiceCall<'a> {
     /// The service that makes the request on the caller's behalf, such as `s3`.
@@ -60,7 +60,7 @@ impl<'a> ServiceCall<'a> {
                         .to_owned(),
                 );
             }
-            // The service has neither the credentials nor the session of the client that plays its part.
+            // The service has neither the credentials nor the session of the client that imitates it.
             let details = CallerDetails {
                 access_key: String::new(),
                 unique_id: String::new(),

@@ -95,8 +95,8 @@ impl CanonicalRequest<'_> {
     /// The names of the signed headers must be lower-case and in ascending order, as SigV4 requires. Each request
     /// therefore has only one valid list of names.
     pub fn write_to(&self, out: &mut Vec<u8>) -> Result<(), InvalidSignedHeaders> {
-        for part in [self.method, self.path] {
-            out.extend_from_slice(part.as_bytes());
+        for line in [self.method, self.path] {
+            out.extend_from_slice(line.as_bytes());
             out.push(b'\n');
         }
         canonical_query(self.query, self.signature_in_query, out);

@@ -61,11 +61,11 @@ pub fn derive_signing_key(secret: &[u8], scope: &str) -> SigningKey {
     // This value is a placeholder that the first iteration replaces. Each part of the scope is then signed with the
     // previous result.
     let mut key = hmac_sha256(&prefixed_secret, b"");
-    for (number, part) in scope.split('/').enumerate() {
+    for (number, element) in scope.split('/').enumerate() {
         key = if number == 0 {
-            hmac_sha256(&prefixed_secret, part.as_bytes())
+            hmac_sha256(&prefixed_secret, element.as_bytes())
         } else {
-            hmac_sha256(&*key, part.as_bytes())
+            hmac_sha256(&*key, element.as_bytes())
         };
     }
     key
@@ -84,9 +84,9 @@ fn hmac_sha256(key: &[u8], text: &[u8]) -> SigningKey {
 fn slot_index(access_key: &str, scope: &str) -> usize {
     let mut hash = 0_u64;
     for text in [access_key, scope] {
-        for part in text.as_bytes().chunks(8) {
+        for chunk in text.as_bytes().chunks(8) {
             let mut word = [0; 8];
-            word[..part.len()].copy_from_slice(part);
+            word[..chunk.len()].copy_from_slice(chunk);
             let mixed = hash.rotate_left(5) ^ u64::from_le_bytes(word);
             hash = mixed.wrapping_mul(0x517c_c1b7_2722_0a95);
         }

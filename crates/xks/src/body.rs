@@ -18,13 +18,13 @@ pub(crate) async fn read_body(mut body: Incoming) -> Result<Zeroizing<Vec<u8>>, 
     // Allocate once, because a growing buffer would leave copies of secrets behind.
     let mut bytes = Zeroizing::new(Vec::with_capacity(capacity));
     while let Some(frame) = body.frame().await {
-        let Ok(part) = frame.map_err(transport_error)?.into_data() else {
+        let Ok(chunk) = frame.map_err(transport_error)?.into_data() else {
             continue;
         };
-        if bytes.len() + part.len() > max {
+        if bytes.len() + chunk.len() > max {
             return Err(MalformedResponse::TooLong { max }.into());
         }
-        bytes.extend_from_slice(&part);
+        bytes.extend_from_slice(&chunk);
     }
     Ok(bytes)
 }

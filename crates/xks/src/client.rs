@@ -48,9 +48,9 @@ enum Retry {
 /// The client for one custom key store's proxy or HSM. Clones share their connections and their HSM login. The `World`
 /// that it is created with supplies the clock, the network and tasks, which the simulator replaces.
 #[derive(Clone)]
-pub struct Client(Arc<Shared>);
+pub struct Client(Arc<ClientState>);
 
-struct Shared {
+struct ClientState {
     world: World,
     target: Target,
 }
@@ -85,7 +85,7 @@ impl Client {
             connections: ConnectionPool::new(world, Transport::Tls(proxy.address.clone(), TlsSettings::of(proxy)?)),
         };
         let (world, target) = (world.clone(), Target::Proxy(Box::new(target)));
-        Ok(Self(Arc::new(Shared { world, target })))
+        Ok(Self(Arc::new(ClientState { world, target })))
     }
 
     /// Creates a client for a mock proxy in this process. `path` is the store's URI path.
@@ -105,7 +105,7 @@ impl Client {
             connections: ConnectionPool::new(world, transport),
         };
         let (world, target) = (world.clone(), Target::Proxy(Box::new(target)));
-        Self(Arc::new(Shared { world, target }))
+        Self(Arc::new(ClientState { world, target }))
     }
 
     /// Creates a client for a store's HSM. The client does not connect or start a helper process until its first
@@ -113,7 +113,7 @@ impl Client {
     pub fn for_hsm(world: &World, hsm: Hsm) -> Self {
         let target = Target::Hsm(HsmConnection::new(world, hsm));
         let world = world.clone();
-        Self(Arc::new(Shared { world, target }))
+        Self(Arc::new(ClientState { world, target }))
     }
 
     /// Returns the health of the proxy and of the key managers behind it. Succeeds even if no key manager is available:
@@ -313,7 +313,7 @@ impl Client {
     }
 }
 
-impl Shared {
+impl ClientState {
     /// Builds the HTTP request for a JSON body, and signs it if the target is a proxy.
     fn http_request(&self, path: &str, json: Zeroizing<Vec<u8>>) -> HttpRequest<Full<Bytes>> {
         let mut request = HttpRequest::new(Full::default());
@@ -366,8 +366,8 @@ fn member_at(body: &[u8], line: usize, column: usize) -> Option<&str> {
     let before = text.get(..lines.map(str::len).sum::<usize>() + column)?;
     // Search backwards for a quoted word that precedes a colon. Accept only short names of letters, so that a part of a
     // value is unlikely to be reported.
-    before.rsplit(':').skip(1).find_map(|part| {
-        let (_, name) = part.trim_end().strip_suffix('"')?.rsplit_once('"')?;
+    before.rsplit(':').skip(1).find_map(|piece| {
+        let (_, name) = piece.trim_end().strip_suffix('"')?.rsplit_once('"')?;
         let is_name = (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphabetic());
         is_name.then_some(name)
     })

@@ -195,10 +195,10 @@ pub(crate) fn to_json(value: &impl Serialize, secrets_bytes: usize) -> Zeroizing
 /// Source: external key store proxy API, appendix C.
 pub(crate) fn integrity_value(additional_data: &[u8], encrypted: &ExternalCiphertext) -> [u8; 32] {
     let mut hash = digest::Context::new(&digest::SHA256);
-    for part in
+    for field in
         [additional_data, &encrypted.metadata, &encrypted.initialization_vector, &encrypted.ciphertext, &encrypted.tag]
     {
-        hash.update(part);
+        hash.update(field);
     }
     let hash = hash.finish();
     hash.as_ref().try_into().expect("SHA-256 gives 32 bytes")

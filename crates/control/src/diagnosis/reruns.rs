@@ -9,7 +9,7 @@ mod regions;
 use std::time::Duration;
 
 use keyrum_consensus::{HistoryEntry, ReadMode};
-use keyrum_endpoint::call_log::{CallPart, LoggedCall, RerunInputs};
+use keyrum_endpoint::call_log::{CallSelection, LoggedCall, RerunInputs};
 use keyrum_failover::Difference;
 use keyrum_server::decision::{Denial, truncate};
 use keyrum_server::explain::rerun::{
@@ -269,7 +269,7 @@ impl<'e> Explainer<'e> {
             Some(id) => id.clone(),
             None => timeout_at(self.deadline, self.request_behind_delivery(region, entry)).await.ok()??,
         };
-        self.log.calls_in(CallPart::Request(request_id)).await.ok()?.calls.pop()
+        self.log.calls_in(CallSelection::Request(request_id)).await.ok()?.calls.pop()
     }
 
     /// Returns the ID of the request that started the chain of messages that an entry has received.

@@ -1,4 +1,4 @@
-//! Lists the logged calls, or a part of them.
+//! Lists the logged calls, or some of them.
 //!
 //! Selecting a call is cheap, and formatting it is not. A query therefore selects under the log's lock, and then formats only
 //! the calls that it returns.
@@ -41,15 +41,15 @@ pub struct CallFilter {
     pub region: Option<Region>,
     /// Which of the matching calls are listed.
     #[serde(default)]
-    pub part: CallPart,
+    pub selection: CallSelection,
     /// Whether to explain the recent failed calls. The control plane does that, and not the log.
     #[serde(skip)]
     pub explain: bool,
 }
 
-/// A part of the calls that match a filter.
+/// A selection among the calls that match a filter.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub enum CallPart {
+pub enum CallSelection {
     /// Every call.
     #[default]
     All,
@@ -157,7 +157,10 @@ impl CallLog {
         let selected = log.select(filter, &mut list);
 
         let mut about_waits = Vec::new();
-        if matches!(filter.part, CallPart::All | CallPart::Report(_) | CallPart::Page { marker: None, .. }) {
+        if matches!(
+            filter.selection,
+            CallSelection::All | CallSelection::Report(_) | CallSelection::Page { marker: None, .. }
+        ) {
             let dropped = log.dropped.iter();
             let dropped = dropped.filter(|((operation, region), _)| filter.matches(operation, region.as_ref()));
             list.dropped += dropped.map(|(_, count)| count).sum::<u64>();
@@ -180,12 +183,12 @@ impl LogState {
         self.retained.iter().filter(|retained| filter.matches_call(retained))
     }
 
-    /// Returns the calls of the filter's part, and notes in `list` what the part omits.
+    /// Returns the calls of the filter's selection, and notes in `list` what the selection omits.
     fn select(&self, filter: &CallFilter, list: &mut CallList) -> Vec<RetainedCall> {
         let matching = self.matching(filter);
-        match &filter.part {
-            CallPart::All => matching.cloned().collect(),
-            CallPart::Page { limit, marker } => {
+        match &filter.selection {
+            CallSelection::All => matching.cloned().collect(),
+            CallSelection::Page { limit, marker } => {
                 if marker.is_none() {
                     list.total = Some(matching.count() as u64);
                 }
@@ -195,13 +198,13 @@ impl LogState {
                 list.next_marker = rest.next().map(|next| PageMarker { first: self.position_of(next), last });
                 page
             }
-            CallPart::Report(request_ids) => {
+            CallSelection::Report(request_ids) => {
                 let first = self.first_to_explain(request_ids).saturating_sub(REPORT_CONTEXT);
                 list.dropped = first as u64;
                 self.retained.range(first..).cloned().collect()
             }
-            CallPart::Request(id) => Vec::from_iter(matching.rev().find(|call| call.has_request_id(id)).cloned()),
-            CallPart::Rerunnable => {
+            CallSelection::Request(id) => Vec::from_iter(matching.rev().find(|call| call.has_request_id(id)).cloned()),
+            CallSelection::Rerunnable => {
                 let kept = self.failed_requests.numbers().filter_map(|number| self.call_numbered(number));
                 kept.filter(|retained| filter.matches_call(retained)).cloned().collect()
             }
@@ -313,8 +316,8 @@ mod tests {
         format!("{position:036}")
     }
 
-    fn list(log: &CallLog, part: CallPart) -> CallList {
-        log.list(&CallFilter { part, ..CallFilter::default() })
+    fn list(log: &CallLog, selection: CallSelection) -> CallList {
+        log.list(&CallFilter { selection, ..CallFilter::default() })
     }
 
     fn numbers(list: &CallList) -> Vec<u64> {
@@ -326,8 +329,8 @@ mod tests {
     fn pages_have_the_calls_of_one_moment() {
         let log = CallLog::default();
         let page = |marker| {
-            let part = CallPart::Page { limit: 2, marker };
-            log.list(&CallFilter { operation: Some("Sign".to_owned()), part, ..CallFilter::default() })
+            let selection = CallSelection::Page { limit: 2, marker };
+            log.list(&CallFilter { operation: Some("Sign".to_owned()), selection, ..CallFilter::default() })
         };
         for _ in 0..3 {
             push(&log, 1, "Sign", None, None);
@@ -381,7 +384,7 @@ mod tests {
         push(&log, 1, "DescribeKey", None, Some(CallDecision { transient_key, ..CallDecision::default() }));
         push(&log, 1499, "Encrypt", None, None);
         let report = |ids: &[u64]| {
-            let list = list(&log, CallPart::Report(ids.iter().copied().map(id).collect()));
+            let list = list(&log, CallSelection::Report(ids.iter().copied().map(id).collect()));
             assert!(list.missed_waits[0].contains("(call 1) found a still Creating"));
             assert_eq!(list.calls[0].number, list.dropped + 1);
             (list.dropped, list.calls.len())
@@ -395,6 +398,6 @@ mod tests {
         for ids in [&[3001, 1501][..], &[], &[9999]] {
             assert_eq!(report(ids), (500, 2501));
         }
-        assert_eq!(numbers(&list(&log, CallPart::Request(id(7)))), [7]);
+        assert_eq!(numbers(&list(&log, CallSelection::Request(id(7)))), [7]);
     }
 }

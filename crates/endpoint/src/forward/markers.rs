@@ -1,5 +1,5 @@
 //! Records that a part of the deployment exists only in the upstream, so that `keyrum failover check` does not pass it
-//! unseen. The record is a *marker*, an empty file in the data directory.
+//! unseen. That takes a *marker*, an empty file in the data directory.
 //!
 //! A marker describes the upstream and not the cluster, so it is no part of the replicated state. It outlasts a reset of
 //! Keyrum alone and the restore of a test snapshot, and goes only when the upstream is emptied. Backups include it.

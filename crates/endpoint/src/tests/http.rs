@@ -206,13 +206,13 @@ async fn sts_returns_the_caller_identity() {
     };
     let response = send("GetCallerIdentity", "sts").await;
     assert_eq!((response.status, response.header("content-type")), (200, "text/xml"));
-    for part in [
+    for expected in [
         "<Account>111122223333</Account>",
         "<Arn>arn:aws:iam::111122223333:root</Arn>",
         "<UserId>111122223333</UserId>",
         response.header("x-amzn-requestid"),
     ] {
-        assert!(response.body.contains(part), "{}", response.body);
+        assert!(response.body.contains(expected), "{}", response.body);
     }
     let response = send("AssumeRoleWithSAML", "sts").await;
     assert_eq!(response.status, 400);

@@ -207,7 +207,7 @@ pub(super) async fn change(service: &Service, action: DomainKeyAction) -> Result
 fn export_keys(service: &Service, to: &str) -> Result<Value, AdminError> {
     let exported = service.secrets().export_keys(to);
     let exported = exported.map_err(|reason| AdminError(400, reason))?;
-    let parts = exported.parts.iter().map(|part| STANDARD.encode(&part.0));
+    let parts = exported.parts.iter().map(|chunk| STANDARD.encode(&chunk.0));
     Ok(json!(WrappedKeys { active_version: exported.active_version, parts: parts.collect() }))
 }
 

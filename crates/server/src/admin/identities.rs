@@ -211,8 +211,8 @@ impl IdentitiesForm {
         accounts: &[AccountPlan],
         partition: &str,
     ) -> Result<Option<Organization>, IdentityFileError> {
-        let record = self.organization.as_ref().map(|form| form.record(accounts, partition));
-        record.transpose().map_err(|problem| IdentityFileError::InvalidOrganization { problem })
+        let organization = self.organization.as_ref().map(|form| form.to_organization(accounts, partition));
+        organization.transpose().map_err(|problem| IdentityFileError::InvalidOrganization { problem })
     }
 }
 

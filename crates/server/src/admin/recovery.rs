@@ -1,7 +1,7 @@
 //! Handles `POST /recovery`, through which a node serves backups, the removal of Regions, and reconciliations, which
 //! repair Regions whose multi-Region keys or identities have diverged.
 //!
-//! Requests and responses carry the state machine's own types, so both are binary records in `{"record": BASE64}`.
+//! Requests and responses carry the state machine's own types, so both are binary values in `{"record": BASE64}`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,13 +70,13 @@ impl RecoveryRequest {
 #[derive(Serialize, Deserialize)]
 pub struct Chunk(#[serde(with = "byte_string")] pub Arc<[u8]>);
 
-/// Encodes a value as a binary record, and returns the JSON body that carries it.
-pub fn recovery_body<T: Serialize>(record: &T) -> Value {
-    json!({ "record": STANDARD.encode(codec::encode(record)) })
+/// Encodes a value in binary, and returns the JSON body that carries it.
+pub fn recovery_body<T: Serialize>(value: &T) -> Value {
+    json!({ "record": STANDARD.encode(codec::encode(value)) })
 }
 
-/// Decodes the binary record in a JSON body.
-pub fn recovery_record<T: DeserializeOwned>(body: &Value) -> Result<T, String> {
+/// Decodes the binary value in a JSON body.
+pub fn decode_recovery_body<T: DeserializeOwned>(body: &Value) -> Result<T, String> {
     let bytes = STANDARD.decode(body["record"].as_str().unwrap_or_default());
     codec::decode(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
 }
@@ -91,7 +91,7 @@ fn key_views_body(views: &BTreeMap<KeyRef, KeyView>) -> Value {
 
 /// Decodes the response to [`RecoveryRequest::Keys`].
 pub fn decode_key_views(body: &Value) -> Result<BTreeMap<KeyRef, KeyView>, String> {
-    let mut views: BTreeMap<KeyRef, KeyView> = recovery_record(body)?;
+    let mut views: BTreeMap<KeyRef, KeyView> = decode_recovery_body(body)?;
     let members = views.values_mut().filter_map(|view| view.member.as_mut());
     for (position, member) in members.enumerate() {
         member.shared_hash = body["shared_hashes"][position].as_u64();
@@ -102,7 +102,7 @@ pub fn decode_key_views(body: &Value) -> Result<BTreeMap<KeyRef, KeyView>, Strin
 /// Decodes and executes a [`RecoveryRequest`], and returns the encoded response.
 pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, AdminError> {
     let request: RecoveryRequest =
-        recovery_record(body).map_err(|error| AdminError(400, format!("invalid request body: {error}")))?;
+        decode_recovery_body(body).map_err(|error| AdminError(400, format!("invalid request body: {error}")))?;
     let unavailable = |error: &dyn ToString| AdminError(503, error.to_string());
 
     // These requests inspect the local state, so first wait until it contains every committed write.

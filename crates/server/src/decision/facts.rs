@@ -5,7 +5,7 @@ use keyrum_authz::VIA_SERVICE;
 use keyrum_consensus::ReadMode;
 use keyrum_service::{CallTrace, UsedView};
 use keyrum_state::{Caller, KeyRef};
-use keyrum_types::{AccountId, Region, account_id_of, key_arn};
+use keyrum_types::{AccountId, Region, account_id_of, key_arn, key_id_of};
 
 use super::{CallDecision, Denial, FailureContext, TransientKey, key_identifier};
 use crate::ApiRequest;
@@ -188,6 +188,5 @@ impl CallFacts {
 }
 
 fn key_in(arn: &str) -> Option<KeyRef> {
-    let (_, id) = arn.rsplit_once('/')?;
-    Some(KeyRef { account: account_id_of(arn)?, id: id.parse().ok()? })
+    Some(KeyRef { account: account_id_of(arn)?, id: key_id_of(arn)?.parse().ok()? })
 }

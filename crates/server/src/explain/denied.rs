@@ -25,7 +25,7 @@ const TOKEN_MEMBERS: [&str; 2] = ["GrantToken", "GrantTokens"];
 /// The maximum total size of the request members in a question, in bytes. A key policy of the largest size fits.
 const MEMBERS_BYTES_MAX: usize = 64 * 1024;
 
-/// The most lines of advice in a record, and the most bytes of each of its texts. The record travels in a header.
+/// The most lines of advice in a decision, and the most bytes of each of its texts. The decision travels in a header.
 const ADVICE_LINES_MAX: usize = 8;
 const TEXT_BYTES_MAX: usize = 1024;
 
@@ -46,7 +46,7 @@ pub struct DeniedCall {
 /// One denial in its two forms.
 #[derive(Default)]
 pub struct ExplainedDenial {
-    /// The short form, for the call's record.
+    /// The short form, for the call's decision.
     pub denial: Denial,
     /// The form with the statements' texts, for the console.
     pub explanation: Explanation,

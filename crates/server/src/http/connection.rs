@@ -45,7 +45,7 @@ use super::forwarder::{Arrival, Destination, Forwarder, RequestBody};
 use super::hangup::ReadAhead;
 use super::request_uid::{RequestUid, UidSource};
 use super::{
-    HEADERS_MAX, IncomingRequest, Limits, ServerStage, Shared, Tls, browser, client_info, error_response_to,
+    HEADERS_MAX, IncomingRequest, Limits, ServerContext, ServerStage, Tls, browser, client_info, error_response_to,
     event_stream, forwarder, header_case,
 };
 use crate::paths::{LIVENESS_PATH, READINESS_PATH, RESOLVE_NAMES_HEADER};
@@ -98,7 +98,7 @@ struct Activity {
 }
 
 impl Activity {
-    fn new(shared: &Shared, breaker: Arc<Breaker>, stages: watch::Receiver<ServerStage>) -> Self {
+    fn new(shared: &ServerContext, breaker: Arc<Breaker>, stages: watch::Receiver<ServerStage>) -> Self {
         Self {
             running: AtomicUsize::new(0),
             started: AtomicU64::new(0),
@@ -119,7 +119,7 @@ impl Activity {
 /// beyond that limit has a reserve slot, which serves only the routes for operators and from which a new connection can
 /// evict it.
 pub(super) async fn serve(
-    shared: &Arc<Shared>,
+    shared: &Arc<ServerContext>,
     stream: BoxStream,
     peer_addr: &str,
     mut stages: watch::Receiver<ServerStage>,
@@ -188,7 +188,7 @@ pub(super) async fn serve(
 }
 
 /// Returns hyper's settings for a connection, for both HTTP/1 and HTTP/2.
-fn connection_builder(shared: &Shared) -> auto::Builder<Spawner> {
+fn connection_builder(shared: &ServerContext) -> auto::Builder<Spawner> {
     let limits = &shared.limits;
     let mut builder = auto::Builder::new(Spawner);
     builder
@@ -213,7 +213,12 @@ fn connection_builder(shared: &Shared) -> auto::Builder<Spawner> {
 /// Waits until an HTTP/1 client has closed its sending direction during a request, and the connection should be
 /// dropped. Unless too many connections are half-closed, the request first gets [`HALF_CLOSED_WAIT`], and then runs
 /// until it reaches a wait that is safe to cancel.
-async fn wait_for_hangup(shared: &Shared, activity: &Activity, input: &Mutex<ReadAhead>, is_working: &AtomicBool) {
+async fn wait_for_hangup(
+    shared: &ServerContext,
+    activity: &Activity,
+    input: &Mutex<ReadAhead>,
+    is_working: &AtomicBool,
+) {
     // Read ahead only while an HTTP/1 request is in progress, because at other times hyper does the reading. The
     // loop in `serve` polls this future after each poll of the connection.
     let is_waiting = || activity.running.load(Relaxed) > 0 && !activity.is_http2.load(Relaxed);
@@ -287,7 +292,7 @@ struct ConnectionInfo {
 
 /// Runs [`open`] with a time limit. Returns `None` if it fails, or if a shutdown or an eviction comes first.
 async fn open_in_time(
-    shared: &Shared,
+    shared: &ServerContext,
     stream: BoxStream,
     peer_addr: &str,
     stages: &mut watch::Receiver<ServerStage>,
@@ -316,7 +321,11 @@ async fn open_in_time(
 
 /// Performs the TLS handshake, if the listener has TLS and the client starts one. A plain HTTP connection is usually
 /// accepted even if TLS is required, so that its requests can get an error response.
-async fn open(shared: &Shared, mut stream: BoxStream, peer_addr: &str) -> io::Result<(BoxStream, ConnectionInfo)> {
+async fn open(
+    shared: &ServerContext,
+    mut stream: BoxStream,
+    peer_addr: &str,
+) -> io::Result<(BoxStream, ConnectionInfo)> {
     let plain = |lacks_required_tls| ConnectionInfo {
         client: ClientInfo::new(peer_addr, None),
         lacks_required_tls,
@@ -386,7 +395,7 @@ struct Triage {
 impl Triage {
     /// Examines a request's line and headers, and removes the headers that only a trusted proxy may send.
     fn new(
-        shared: &Shared,
+        shared: &ServerContext,
         activity: &Activity,
         info: &ConnectionInfo,
         has_regular_slot: bool,
@@ -455,7 +464,7 @@ impl Triage {
         response
     }
 
-    fn over_limit_response(&self, shared: &Shared, request: &Parts) -> Response<Full<Bytes>> {
+    fn over_limit_response(&self, shared: &ServerContext, request: &Parts) -> Response<Full<Bytes>> {
         let mut response = error_response_to(request, &shared.admission.reject());
         if self.proxied_client.is_some() {
             // The proxy then tries another node, even for a write.
@@ -466,7 +475,7 @@ impl Triage {
     }
 
     /// Adds the headers that all of this server's own responses have.
-    fn add_common_headers<B>(self, shared: &Shared, id: RequestUid, response: &mut Response<B>) {
+    fn add_common_headers<B>(self, shared: &ServerContext, id: RequestUid, response: &mut Response<B>) {
         let headers = response.headers_mut();
         if let Ok(Some(origin)) = self.web_origin {
             browser::add_cors_headers(origin, headers);
@@ -485,7 +494,7 @@ impl Triage {
 /// Responds to one request. Depending on the connection, the origin and the destination, this rejects the request,
 /// forwards it, or passes it to the handler.
 async fn respond(
-    shared: &Shared,
+    shared: &ServerContext,
     activity: Arc<Activity>,
     info: ConnectionInfo,
     has_regular_slot: bool,
@@ -564,7 +573,7 @@ async fn forward(
 
 /// Passes a complete request to the handler, and returns its response or event stream.
 async fn handle(
-    shared: &Shared,
+    shared: &ServerContext,
     request: IncomingRequest,
     guard: RequestGuard,
 ) -> Response<event_stream::ResponseBody> {
@@ -587,7 +596,7 @@ impl RequestGuard {
     }
 
     /// Describes the request to a forwarder.
-    fn arrival(&self, shared: &Shared, id: RequestUid, client: ClientInfo) -> Arrival {
+    fn arrival(&self, shared: &ServerContext, id: RequestUid, client: ClientInfo) -> Arrival {
         Arrival {
             id,
             handler: shared.handler.clone(),

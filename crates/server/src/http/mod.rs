@@ -190,7 +190,7 @@ enum ServerStage {
 }
 
 /// The state that all connections of a server share.
-struct Shared {
+struct ServerContext {
     handler: Arc<dyn Handler>,
     limits: Limits,
     tls: Option<Tls>,
@@ -250,7 +250,7 @@ impl Server {
 
         let shutdown_timeout = limits.shutdown_timeout;
         let (alive, ended) = mpsc::channel(1);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ServerContext {
             handler: handler.into(),
             admission: admission::Admission::new(limits.connections_max),
             body_budget: body::BodyBudget::new(&limits),
@@ -300,7 +300,7 @@ impl Drop for Server {
 }
 
 /// Accepts connections until the task is aborted, and serves each one in its own task.
-async fn accept(mut listener: Box<dyn Listener>, shared: Arc<Shared>, stages: watch::Receiver<ServerStage>) {
+async fn accept(mut listener: Box<dyn Listener>, shared: Arc<ServerContext>, stages: watch::Receiver<ServerStage>) {
     loop {
         let (stream, peer_addr) = match listener.accept().await {
             Ok(accepted) => accepted,

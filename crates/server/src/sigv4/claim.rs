@@ -167,22 +167,22 @@ impl<'a> SignatureClaim<'a> {
 
     /// Returns the access key id.
     pub fn access_key(&self) -> &str {
-        self.scope.part(0)
+        self.scope.element(0)
     }
 
     /// Returns the date in the credential scope, as `YYYYMMDD`.
     pub(super) fn day(&self) -> &str {
-        self.scope.part(1)
+        self.scope.element(1)
     }
 
     /// Returns the Region that the request was signed for.
     pub fn region(&self) -> &str {
-        self.scope.part(2)
+        self.scope.element(2)
     }
 
     /// Returns the service that the request was signed for.
     pub fn service(&self) -> &str {
-        self.scope.part(3)
+        self.scope.element(3)
     }
 
     /// Returns the credential scope, which is everything after the access key id.
@@ -301,7 +301,7 @@ impl<'a> CredentialScope<'a> {
     }
 
     /// Returns the element before the slash with this index.
-    fn part(&self, index: usize) -> &str {
+    fn element(&self, index: usize) -> &str {
         let from = index.checked_sub(1).map_or(0, |previous| self.slashes[previous] + 1);
         &self.text[from..self.slashes[index]]
     }

@@ -31,7 +31,7 @@ const FRAGMENTS: [&str; 20] = [
 
 /// Returns a header's parameters in sorted order, because their order does not matter.
 fn parameters(header: &str) -> Vec<String> {
-    let mut sorted: Vec<String> = header.split([',', ' ']).filter(|part| !part.is_empty()).map(str::to_owned).collect();
+    let mut sorted: Vec<String> = header.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned).collect();
     sorted.sort();
     sorted
 }

@@ -73,7 +73,7 @@ fn the_published_suite_passes() {
     for (name, case) in suite {
         // Each case is signed in two forms: in the Authorization header, and as a presigned URL.
         for form in ["header", "query"] {
-            let published = |part: &str| case[format!("{form}-{part}")].as_str().unwrap();
+            let published = |stage: &str| case[format!("{form}-{stage}")].as_str().unwrap();
             let token = case["context"]["credentials"]["token"].as_str();
             let token_unsigned = case["context"]["omit_session_token"] == true;
             let parsed = SuiteRequest::parse(published("signed-request"));

@@ -54,9 +54,9 @@ const CONNECTION_BUFFER_BYTES: usize = 64 << 10;
 /// Clones share all data, and so do processes that use the same directory. A change by one of them takes effect for all
 /// at once.
 #[derive(Clone)]
-pub struct MockKeyStore(Arc<Shared>);
+pub struct MockKeyStore(Arc<MockState>);
 
-struct Shared {
+struct MockState {
     world: World,
     storage: MockStorage,
 }
@@ -74,7 +74,7 @@ impl MockKeyStore {
 
     fn new(world: &World, storage: MockStorage) -> Self {
         let world = world.clone();
-        Self(Arc::new(Shared { world, storage }))
+        Self(Arc::new(MockState { world, storage }))
     }
 
     /// Returns the mock cluster's trust anchor, which is the file `customerCA.crt`. Creates it on first use.

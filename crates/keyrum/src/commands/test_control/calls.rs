@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::iter;
 
 use keyrum_control::controller::Controller;
-use keyrum_endpoint::call_log::{CallFilter, CallList, CallPart, LoggedCall};
+use keyrum_endpoint::call_log::{CallFilter, CallList, CallSelection, LoggedCall};
 use keyrum_runtime::stdio::StdStream;
 use keyrum_terminal::output::{self, IgnoreBrokenPipe, colour};
 use keyrum_types::{escape_for_terminal, last_field_of};
@@ -18,8 +18,9 @@ const HEADER: [&str; 6] = ["CALL", "REGION", "OPERATION", "KEY", "RESULT", "DECI
 
 /// Prints the calls that match a filter when the command starts.
 pub(super) async fn print(controller: &Controller, filter: CallFilter) -> Result<(), Failure> {
-    let fetch =
-        |marker| controller.calls(CallFilter { part: CallPart::Page { limit: PAGE_CALLS, marker }, ..filter.clone() });
+    let fetch = |marker| {
+        controller.calls(CallFilter { selection: CallSelection::Page { limit: PAGE_CALLS, marker }, ..filter.clone() })
+    };
     let mut overview = fetch(None).await?;
     if let Some(warning) = &overview.warning {
         output::print_stderr(&format!("keyrum: warning: {warning}"));

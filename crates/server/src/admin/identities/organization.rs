@@ -79,8 +79,8 @@ impl OrganizationForm {
         Ok(())
     }
 
-    /// Returns the record, with ARNs of `partition`. The state machine checks its IDs and documents.
-    pub(super) fn record(&self, accounts: &[AccountPlan], partition: &str) -> Result<Organization, String> {
+    /// Returns the organization, with ARNs of `partition`. The state machine checks its IDs and documents.
+    pub(super) fn to_organization(&self, accounts: &[AccountPlan], partition: &str) -> Result<Organization, String> {
         let management_account = parse_account(&self.management_account)?;
         let mut organization = Organization {
             id: self.id.clone(),
@@ -115,7 +115,7 @@ impl OrganizationForm {
                      member's organizational unit"
                 ));
             }
-            let policy = form.record(kind, &organization, partition)?;
+            let policy = form.to_policy(kind, &organization, partition)?;
             organization.add_policy(policy, form.targets.iter().cloned());
         }
 
@@ -144,7 +144,12 @@ impl OrganizationForm {
 }
 
 impl ControlPolicyForm {
-    fn record(&self, kind: ControlKind, organization: &Organization, partition: &str) -> Result<ControlPolicy, String> {
+    fn to_policy(
+        &self,
+        kind: ControlKind,
+        organization: &Organization,
+        partition: &str,
+    ) -> Result<ControlPolicy, String> {
         let name = self.name.clone();
         let document = match (&self.document, &self.file) {
             (Some(document), None) => document.text(),

@@ -188,7 +188,7 @@ impl IdentityList {
             state.boundary_of(document.as_ref(), iam).flatten().map(policy_text)
         };
 
-        let ids: BTreeSet<_> = state.identities().filter_map(|record| record.identity.name().account()).collect();
+        let ids: BTreeSet<_> = state.identities().filter_map(|row| row.identity.name().account()).collect();
         let accounts = ids.into_iter().map(|id| {
             let users = state.users(id).map(|user| ListedUser {
                 principal: ListedPrincipal {

@@ -179,7 +179,7 @@ impl ExplanationContext<'_> {
     /// Names the caller's AWS managed policies that allow nothing here, but that might allow the request in AWS.
     fn unevaluated_policies(&self) -> impl Iterator<Item = String> {
         let identity = self.state.identity(&self.caller.identity_name());
-        let iam = identity.and_then(|record| record.identity.iam_settings());
+        let iam = identity.and_then(|row| row.identity.iam_settings());
         let arns = iam.into_iter().flat_map(|iam| self.state.policy_arns_of(iam));
         arns.filter(|arn| self.state.is_unevaluated_policy(arn)).map(|arn| {
             format!(
