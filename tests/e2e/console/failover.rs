@@ -102,3 +102,25 @@ async fn advice_names_the_field_to_fill_in() {
     page.expect_text_in(WITHOUT_PRIMARY, "Accepted").await;
     page.assert_no_errors();
 }
+
+/// Catches a copy of data that has no row, or whose cell does not explain its verdict.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_copy_of_data_has_a_row() {
+    let main = concat!("@us-east-1=", env!("CARGO_MANIFEST_DIR"), "/../examples/copies/main.yaml");
+    let standby = concat!("@eu-west-1=", env!("CARGO_MANIFEST_DIR"), "/../examples/copies/standby.yaml");
+    let files = ["--seed-file", main, "--seed-file", standby, "--account", "111122223333"];
+    let dev = keyrum_tests::Dev::start(&[&["--ephemeral", "--nodes", "1"][..], &files].concat()).await;
+    let Some(mut page) = Page::open(&dev, "/#/failover") else {
+        return;
+    };
+    page.expect_text_in(".copies", "to StandbyBucket in eu-west-1 (alias/orders-standby)").await;
+    page.press("Survives: Bucket without us-east-1").await;
+    page.expect_text_in(".copies .explained", "Bucket, if us-east-1 is lost").await;
+
+    let europe = keyrum_tests::sdk::client(&dev.ready.endpoint, "eu-west-1", "111122223333");
+    let key = europe.describe_key().key_id("alias/orders-standby").send().await.unwrap().key_metadata.unwrap();
+    europe.disable_key().key_id(key.key_id).send().await.unwrap();
+    page.expect_text_in(".copies [data-lost=us-east-1]", "Breaks").await;
+    page.expect_text_in(".copies .explained", "Fix").await;
+    page.assert_no_errors();
+}

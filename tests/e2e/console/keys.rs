@@ -1,4 +1,4 @@
-//! Tests the list of keys, and a key's encryption form, policy history and replication to a new Region.
+//! Tests the list of keys, and a key's encryption form, grants, history and replication to a new Region.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -176,5 +176,87 @@ async fn the_history_shows_only_the_keys_own_uses() {
         page.expect_text_in(".history", "Key uses recorded").await;
         assert_eq!(page.text(".history > :first-child .fact i"), operation);
     }
+    page.assert_no_errors();
+}
+
+/// Catches a grant that differs from its dialog, and a confirmation that does not name the grant to revoke.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grant_is_added_and_revoked() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let key = client.create_key(json!({})).await;
+    let grantee = format!("arn:aws:iam::{OTHER_ACCOUNT}:root");
+    page.go(&key_address(&key));
+    page.press("Add a grant").await;
+    page.enter("Grantee", &grantee).await;
+    page.submit().await;
+    page.expect_text("Choose at least one operation").await;
+    assert!(!page.text("dialog fieldset").contains("Sign"));
+    page.press("Decrypt").await;
+    page.enter("Encryption context", "team=payments").await;
+    page.enter("Name", "reader").await;
+    page.confirm().await;
+
+    let grant = client.call("ListGrants", json!({ "KeyId": key })).await["Grants"][0].take();
+    assert_eq!(grant["GranteePrincipal"], grantee);
+    assert_eq!(grant["Operations"], json!(["Decrypt"]));
+    assert_eq!(grant["Constraints"], json!({ "EncryptionContextSubset": { "team": "payments" } }));
+
+    page.press("Revoke reader").await;
+    page.expect_text_in("dialog h2", "Revoke the grant reader?").await;
+    page.confirm().await;
+    page.expect_text_in("[aria-label=Grants]", "None").await;
+    page.assert_no_errors();
+}
+
+/// Catches a deleted key whose history cannot be found, and a replica whose history is hidden by its primary's entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn histories_are_found() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let deleted = client.create_key(json!({})).await;
+    client.call("ScheduleKeyDeletion", json!({ "KeyId": deleted, "PendingWindowInDays": 7 })).await;
+    client.control("POST", "clock/advance", json!({ "by_ms": 8 * 86_400_000 })).await;
+    page.go(&format!("#/keys/{REGION}?search={deleted}"));
+    page.press("View its history").await;
+    page.expect_text_in(".history", "Key deleted").await;
+
+    let family = client.create_family().await;
+    for nth in 0..130 {
+        client.call("UpdateKeyDescription", json!({ "KeyId": family, "Description": nth.to_string() })).await;
+    }
+    page.go(&key_address(&family).replace(REGION, "eu-west-1"));
+    page.expect_text_in(".history", "Key replicated").await;
+    page.assert_no_errors();
+}
+
+/// Catches a list whose last column is cut off in a window of 1,280 pixels, and an AWS managed key that rotates only in
+/// the list.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_list_fits_its_window_and_agrees_with_a_keys_page() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/#/keys") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let family = client.create_family().await;
+    client.call("ScheduleKeyDeletion", json!({ "KeyId": family })).await;
+    let alias = "alias/a-long-name-for-the-key-of-the-payments-team";
+    client.call("CreateAlias", json!({ "AliasName": alias, "TargetKeyId": client.create_family().await })).await;
+    client.create_key(json!({ "KeySpec": "ECC_NIST_EDWARDS25519", "KeyUsage": "SIGN_VERIFY" })).await;
+    client.create_key(json!({ "Origin": "EXTERNAL", "Description": "word ".repeat(40) })).await;
+    client.describe("alias/aws/s3").await;
+
+    page.expect_text("5 keys").await;
+    let fits = "{ const list = document.querySelector('.wide'); list.scrollWidth <= list.clientWidth }";
+    assert_eq!(page.evaluate(fits), true);
+    page.press("alias/aws/s3").await;
+    page.expect_text_in("[aria-label=Rotation]", "Every 365 days").await;
     page.assert_no_errors();
 }

@@ -339,22 +339,14 @@ async fn user_text_is_never_rendered_as_html() {
     page.enter("Alias", "hostile").await;
     page.enter("Description", HOSTILE).await;
     page.enter("Tag key", HOSTILE).await;
-    page.enter("Tag value", HOSTILE).await;
+    // The tag key is invalid, and the browser shows the message that quotes it as plain text.
+    let message = page.evaluate("named('input', 'Tag key').validationMessage");
+    assert!(message.as_str().unwrap().contains(HOSTILE), "{message}");
+    page.enter("Tag key", TAG).await;
     for _ in 0..3 {
         page.press("Next").await;
     }
     page.expect_text(HOSTILE).await;
-    // The tag key is invalid, and the error message must appear as plain text.
-    page.press("Create key").await;
-    let shows_error = "document.querySelector('form > .trouble').textContent !== ''";
-    page.wait_until("an error message", shows_error).await;
-    for _ in 0..3 {
-        page.press("Back").await;
-    }
-    page.press("Remove the tag").await;
-    for _ in 0..3 {
-        page.press("Next").await;
-    }
     page.press("Create key").await;
     page.wait_until("the key's page", "document.querySelector('h1')?.textContent === 'alias/hostile'").await;
     // If any view had parsed `HOSTILE` as HTML, this variable or this element would exist.

@@ -20,6 +20,13 @@ window.enter = (name, text) => {
   for (const kind of ['input', 'change']) input.dispatchEvent(new Event(kind, { bubbles: true }));
   return true;
 };
+window.chooseFile = (name, text) => {
+  const [input, chosen] = [named('input', name), new DataTransfer()];
+  if (!input) return false;
+  chosen.items.add(new File([text], 'chosen'));
+  input.files = chosen.files;
+  return input.dispatchEvent(new Event('change'));
+};
 window.textOf = (selector) => [...document.querySelectorAll(selector)].map((one) => one.innerText).join('\n');
 ";
 
@@ -122,6 +129,11 @@ impl Page {
     /// Sets the value of the field whose name starts with `name`, once it is visible and enabled.
     pub(crate) async fn enter(&mut self, name: &str, text: &str) {
         self.wait_until(name, &format!("enter({}, {})", json!(name), json!(text))).await;
+    }
+
+    /// Chooses a file with a text in the field whose name starts with `name`.
+    pub(crate) async fn choose_file(&mut self, name: &str, text: &str) {
+        self.wait_until(name, &format!("chooseFile({}, {})", json!(name), json!(text))).await;
     }
 
     /// Returns the value of a field, once the page has that field.

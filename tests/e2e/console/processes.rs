@@ -1,13 +1,119 @@
 //! Tests the console of clusters whose nodes are separate processes, and of a server that restarts.
 
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::{Cluster, ClusterSpec, Dev, wait};
+use serde_json::json;
 
-use super::{Page, REGION};
+use super::client::Client;
+use super::{Page, REGION, key_address};
 
 const IDENTITIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-config/identities.toml");
+
+/// Returns the token that the console's HTML embeds.
+fn page_token(html: &str) -> &str {
+    let (_, rest) = html.split_once("name=\"keyrum-token\" content=\"").unwrap();
+    rest.split('"').next().unwrap()
+}
+
+/// Starts the only node of a stopped cluster with `keyrum node`, and returns its process and the URL of its console.
+async fn start_node_alone(cluster: &Cluster) -> (Child, String) {
+    let output = cluster.dir().join("node-output");
+    let mut command = cluster.keyrum("node", &["--region", REGION, "--node", "1"]);
+    command.arg("--config").arg(cluster.config());
+    let node = command.stdin(Stdio::null()).stdout(std::fs::File::create(&output).unwrap()).spawn().unwrap();
+
+    let url = wait::until("URL of the node's console", wait::LONG, async || {
+        let printed = std::fs::read_to_string(&output).unwrap();
+        let (_, url) = printed.split_once("its console is ")?;
+        Some(url.split("/_keyrum").next()?.to_owned())
+    });
+    (node, url.await)
+}
+
+/// Catches a view, an event stream or an action that the page's own token opens without the operator token.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_view_and_action_requires_the_operator_token() {
+    let mut spec = ClusterSpec::one_region(1);
+    spec.credentials = "declared";
+    spec.extra_config = format!("identities = {IDENTITIES:?}");
+    let cluster = Cluster::up(&spec).await;
+    let html = RawRequest::keyrum_route("GET", "console/").send(cluster.endpoint()).await.unwrap().text();
+
+    let views = "minutes calls cause cluster faults failover keys history past people principal stand-ins operations";
+    let actions = "nodes heal hold outage lag links delay throttle step clock level explain";
+    for (method, names) in [("GET", views), ("POST", actions)] {
+        for name in names.split(' ') {
+            for header in [("accept", "text/event-stream"), ("x-keyrum-operator", page_token(&html))] {
+                let request = RawRequest::keyrum_route(method, &format!("console/{name}"));
+                let request = request.header("x-keyrum-console", page_token(&html)).header(header.0, header.1);
+                let response = request.send(cluster.endpoint()).await.unwrap();
+                assert_eq!(response.status.as_u16(), 401, "{name}: {}", response.text());
+            }
+        }
+    }
+}
+
+/// Catches a console of `keyrum cluster up` whose writes, calls, causes or faults work only under `keyrum dev`.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_works_under_cluster_up() {
+    let cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+    let Some(mut page) = Page::at(cluster.endpoint(), "/#/calls") else {
+        return;
+    };
+    // The nodes record calls only once a page has asked for them.
+    page.expect_text("No calls yet").await;
+    let client = Client::at(cluster.endpoint(), REGION);
+    let key = client.create_key(json!({})).await;
+    page.go(&key_address(&key));
+    page.press("Disable").await;
+    page.confirm().await;
+    client.try_call("Encrypt", json!({ "KeyId": key, "Plaintext": "eA==" })).await.unwrap_err();
+
+    page.go("#/calls");
+    page.press("Details of Encrypt").await;
+    page.press("call 2").await;
+    page.wait_until("only that call", "textOf('tbody th') === 'DisableKey'").await;
+
+    page.go("#/cluster");
+    page.press("Outage us-east-1").await;
+    page.expect_text_in("#banners", "injected outage").await;
+    client.try_call("ListKeys", json!({})).await.unwrap_err();
+    page.press("End outage us-east-1").await;
+    page.expect_no_text_in("#banners", "injected outage").await;
+    client.call("ListKeys", json!({})).await;
+    page.assert_no_errors();
+}
+
+/// Catches a read-only console that offers a change, or that cannot show a key or explain a request.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nodes_console_shows_keys_and_offers_no_change() {
+    let mut cluster = Cluster::up(&ClusterSpec::one_region(1)).await;
+    let key = Client::at(cluster.endpoint(), REGION).create_key(json!({})).await;
+    cluster.stop().await;
+    let _ports = cluster.ready().reserve_ports().await;
+    let (mut node, url) = start_node_alone(&cluster).await;
+
+    if let Some(mut page) = Page::at(&url, "/") {
+        let offered = "['Kill', 'Heal', 'Advance', 'Create', 'Disable', 'Edit', 'Add'] \
+            .filter((name) => named('button, a', name)).join()";
+        page.expect_text("is leader in term").await;
+        assert_eq!(page.evaluate(offered), "");
+        page.press("Keys").await;
+        page.expect_text(&key).await;
+        assert_eq!(page.evaluate(offered), "");
+        page.press(&key).await;
+        page.expect_text_in("[aria-label=Policy]", "Allows").await;
+        assert_eq!(page.evaluate(offered), "");
+
+        page.go(&format!("#/what-if/{REGION}//Encrypt/{key}"));
+        page.expect_text_in(".verdict", "Allowed").await;
+        page.assert_no_errors();
+    }
+    node.kill().unwrap();
+    node.wait().unwrap();
+}
 
 /// Catches a console that shows a cluster with declared credentials without the operator token, or whose signed
 /// requests fail at the endpoint. Also catches a standalone node whose console allows changes by default.
@@ -50,22 +156,11 @@ async fn a_protected_console_requires_the_operator_token() {
 
     // Start the node on its own. Its console can show the cluster, but rejects changes.
     let _ports = cluster.ready().reserve_ports().await;
-    let mut node = cluster.keyrum("node", &["--region", REGION, "--node", "1"]);
-    let output = cluster.dir().join("node-output");
-    let node = node.arg("--config").arg(cluster.config());
-    let node = node.stdin(Stdio::null()).stdout(std::fs::File::create(&output).unwrap());
-    let mut node = node.spawn().unwrap();
-    let node_url = wait::until("URL of the node's console", wait::LONG, async || {
-        let printed = std::fs::read_to_string(&output).unwrap();
-        let (_, node_url) = printed.split_once("its console is ")?;
-        Some(node_url.split("/_keyrum").next()?.to_owned())
-    })
-    .await;
+    let (mut node, node_url) = start_node_alone(&cluster).await;
     let page = RawRequest::keyrum_route("GET", "console/").send(&node_url).await.unwrap().text();
     // The page declares its mode in a meta tag, where `look` means read-only.
     assert!(page.contains("content=\"look\""), "{page}");
-    let (_, console_token) = page.split_once("name=\"keyrum-token\" content=\"").unwrap();
-    let console_token = console_token.split('"').next().unwrap();
+    let console_token = page_token(&page);
     let send = async |method, name, operation: &str| {
         let request = RawRequest::keyrum_route(method, name).header("x-keyrum-console", console_token);
         let request = request.header("x-keyrum-operator", token.trim());

@@ -23,17 +23,11 @@ async fn import_material(client: &Client, key: &str, byte: u8, mut terms: Value)
     client.call("ImportKeyMaterial", terms).await;
 }
 
-/// Chooses a text file in the import dialog, and waits until the page has read it.
-async fn choose_file(page: &mut Page, text: &str) {
+/// Chooses a file in the import dialog, and states its format once the page has read it.
+async fn choose_file(page: &mut Page, text: &str, format: &str) {
     page.enter("Material", "").await;
-    page.evaluate(&format!(
-        "{{ const [input, chosen] = [named('input', 'Or from a file'), new DataTransfer()];
-            chosen.items.add(new File([{}], 'material'));
-            input.files = chosen.files;
-            input.dispatchEvent(new Event('change')); }}",
-        json!(text)
-    ));
-    page.wait_until("the file's content", "named('input', 'Material').value !== ''").await;
+    page.choose_file("Or from a file", text).await;
+    page.enter("File format", format).await;
 }
 
 /// Catches a file of base64 or a hexadecimal text that binds a key to the wrong material, and a wrong size whose error
@@ -48,12 +42,12 @@ async fn a_text_file_is_imported_like_pasted_text() {
     let aes = client.create_key(json!({ "Origin": "EXTERNAL" })).await;
     page.go(&key_address(&aes));
     page.press("Import material").await;
-    choose_file(&mut page, &STANDARD.encode([7; 31])).await;
+    choose_file(&mut page, &STANDARD.encode([7; 31]), "base64").await;
     page.submit().await;
     page.expect_text("needs 32 bytes, but the material has 31 bytes").await;
     page.enter("Material", &"07".repeat(32)).await;
     page.submit().await;
-    page.expect_text("needs 32 bytes in base64, but this looks like hexadecimal, which would give 48").await;
+    page.expect_text_in("dialog footer", "must be base64, but this looks like hexadecimal").await;
 
     let input = json!({ "Origin": "EXTERNAL", "KeySpec": "HMAC_256", "KeyUsage": "GENERATE_VERIFY_MAC" });
     let key = client.create_key(input).await;
@@ -61,13 +55,189 @@ async fn a_text_file_is_imported_like_pasted_text() {
     page.press("Import material").await;
     page.enter("Material", &"07".repeat(32)).await;
     page.submit().await;
-    page.expect_text("looks like hexadecimal").await;
-    choose_file(&mut page, &format!("\u{feff}{}\r\n", STANDARD.encode([7; 32]))).await;
+    page.expect_text_in("dialog footer", "looks like hexadecimal").await;
+    choose_file(&mut page, &format!("\u{feff}{}\r\n", STANDARD.encode([7; 32])), "base64").await;
     page.confirm().await;
 
     let request = json!({ "KeyId": key, "Message": STANDARD.encode("text"), "MacAlgorithm": "HMAC_SHA_256" });
     let expected = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &[7; 32]), b"text");
     assert_eq!(client.call("GenerateMac", request).await["Mac"], STANDARD.encode(expected));
+    page.assert_no_errors();
+}
+
+/// Catches a raw file of letters and digits that is decoded as base64, an import whose length the user cannot see, and a
+/// Generate button for a key that accepts only its earlier material.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_raw_file_is_imported_as_it_is() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let secret = "Secret42".repeat(8);
+    let input = json!({ "Origin": "EXTERNAL", "KeySpec": "HMAC_256", "KeyUsage": "GENERATE_VERIFY_MAC" });
+    let key = client.create_key(input).await;
+    page.go(&key_address(&key));
+    page.press("Import material").await;
+    choose_file(&mut page, &secret, "base64").await;
+    page.expect_text("The material has 48 bytes").await;
+    page.enter("File format", "raw").await;
+    page.expect_text("The material has 64 bytes").await;
+    assert!(page.text("dialog").contains("Generate"));
+    page.confirm().await;
+
+    let request = json!({ "KeyId": key, "Message": STANDARD.encode("text"), "MacAlgorithm": "HMAC_SHA_256" });
+    let expected = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), b"text");
+    assert_eq!(client.call("GenerateMac", request).await["Mac"], STANDARD.encode(expected));
+    page.press("Import material").await;
+    page.wait_for_dialog().await;
+    assert!(!page.text("dialog").contains("Generate"));
+
+    let aes = client.create_key(json!({ "Origin": "EXTERNAL" })).await;
+    page.go(&key_address(&aes));
+    page.press("Import material").await;
+    choose_file(&mut page, &secret[..32], "raw").await;
+    page.confirm().await;
+    assert_eq!(client.describe(&aes).await["KeyState"], "Enabled");
+    page.assert_no_errors();
+}
+
+/// Catches a policy that hides itself from its author without a warning, a warning about another principal, and an
+/// editor that stays shut afterwards.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cluster_decides_whether_a_policy_needs_a_warning() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let key = client.create_key(json!({})).await;
+    let open = client.policy(&key).await;
+    let denying = |principal: &str| {
+        let mut policy = open.clone();
+        let denial = json!({
+            "Effect": "Deny", "Principal": "*", "Action": "kms:Get*", "Resource": "*",
+            "Condition": { "ArnEquals": { "aws:PrincipalArn": format!("arn:aws:iam::{ACCOUNT}:{principal}") } },
+        });
+        policy["Statement"].as_array_mut().unwrap().push(denial);
+        policy.to_string()
+    };
+
+    page.go(&key_address(&key));
+    page.press("Edit the policy").await;
+    page.enter("Policy", &denying("role/other")).await;
+    page.confirm().await;
+
+    page.press("Edit the policy").await;
+    page.enter("Policy", &denying("root")).await;
+    page.submit().await;
+    page.expect_text_in("dialog footer", "root cannot call kms:GetKeyPolicy,").await;
+    page.confirm().await;
+
+    page.expect_text_in("[aria-label=Policy]", "Explain the denial").await;
+    page.press("Edit the policy").await;
+    assert_eq!(page.field_value("Policy").await, "");
+    page.enter("Policy", &open.to_string()).await;
+    page.confirm().await;
+    assert_eq!(client.policy(&key).await, open);
+
+    page.go(&format!("#/create/{REGION}"));
+    page.press("Next").await;
+    page.enter("Alias", "hidden").await;
+    for _ in 0..3 {
+        page.press("Next").await;
+    }
+    page.enter("Key policy", &denying("root")).await;
+    page.press("Create key").await;
+    page.expect_text("root cannot call kms:GetKeyPolicy,").await;
+    page.press("Create key").await;
+    page.expect_text("Created alias/hidden").await;
+
+    // The steps of a key that exists are not shown again.
+    page.expect_text_in("h1", "alias/hidden").await;
+    page.back();
+    page.expect_text_in("h1", "Keys in").await;
+    page.assert_no_errors();
+}
+
+/// Catches a family that is called in sync while its replica's confirmation of new material is held.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_rotation_shows_its_pending_step() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/#/families") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let key = client.create_family().await;
+    client.control("POST", "faults", json!({ "fault": "hold" })).await;
+    client.call("RotateKeyOnDemand", json!({ "KeyId": key })).await;
+    page.expect_text("eu-west-1 has not received the latest update").await;
+
+    client.control("POST", "step", json!({})).await;
+    page.expect_text("eu-west-1 has not confirmed receipt of the key material").await;
+    client.control("DELETE", "faults", json!({})).await;
+    page.expect_text("Key material in sync").await;
+    page.assert_no_errors();
+}
+
+/// Catches confirmations that state a consequence which does not follow, and a Replicate button for a key that cannot
+/// be replicated.
+#[tokio::test(flavor = "multi_thread")]
+async fn confirmations_fit_the_keys_material() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let key = client.create_key(json!({ "Origin": "EXTERNAL", "MultiRegion": true })).await;
+    client.call("ScheduleKeyDeletion", json!({ "KeyId": key })).await;
+    page.go(&key_address(&key));
+    page.press("Cancel deletion").await;
+    page.expect_text_in("dialog", "until you import its key material").await;
+    page.confirm().await;
+    page.expect_text_in(".title", "Pending import").await;
+    assert!(!page.text(".menu").contains("Replicate"));
+
+    let mut terms = json!({ "ExpirationModel": "KEY_MATERIAL_DOES_NOT_EXPIRE" });
+    import_material(&client, &key, 1, terms.clone()).await;
+    terms["ImportType"] = json!("NEW_KEY_MATERIAL");
+    import_material(&client, &key, 2, terms).await;
+    page.expect_text_in("[aria-label=Rotation]", "pending").await;
+    page.evaluate("document.querySelector('[aria-label=Rotation] .rows button').click()");
+    page.expect_text_in("dialog", "the key’s state does not change").await;
+    page.confirm().await;
+    assert_eq!(client.describe(&key).await["KeyState"], "Enabled");
+    page.assert_no_errors();
+}
+
+/// Catches a Decrypt that What if calls allowed without saying that its key is disabled, a ciphertext that outlasts a
+/// failed Encrypt, and a denial that does not lead to its explanation.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failure_is_shown_with_its_reason() {
+    let dev = small_cluster().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let client = Client::of(&dev);
+    let key = client.create_key(json!({})).await;
+    client.deny_prod_encryption(&key, "NoProd").await;
+    page.go(&key_address(&key));
+    page.press("Encrypt and decrypt").await;
+    page.enter("Plaintext", "plain").await;
+    page.press_button("Encrypt").await;
+    page.expect_text("Encrypted 5 bytes").await;
+    page.enter("Encryption context", "env=prod").await;
+    page.press_button("Encrypt").await;
+    page.expect_text("AccessDeniedException").await;
+    assert_eq!(page.field_value("Ciphertext").await, "");
+
+    page.press("Explain the denial").await;
+    page.expect_text_in(".answer .denies", "NoProd").await;
+    assert_eq!(page.evaluate("location.href.includes('Plaintext')"), false);
+
+    client.call("DisableKey", json!({ "KeyId": key })).await;
+    page.go(&format!("#/what-if/{REGION}/{ACCOUNT}/Decrypt/{key}"));
+    page.expect_text_in(".answer", "is disabled").await;
     page.assert_no_errors();
 }
 
@@ -89,7 +259,7 @@ async fn the_policy_stays_editable_without_describe_key() {
     page.press("Edit the policy").await;
     page.enter("Policy", &closed.to_string()).await;
     page.submit().await;
-    page.expect_text("This policy restricts DescribeKey").await;
+    page.expect_text("root cannot call kms:DescribeKey,").await;
     assert_eq!(client.policy(&key).await, open);
     page.confirm().await;
 
@@ -254,6 +424,10 @@ async fn input_is_judged_alike_on_every_page() {
     page.press("Next").await;
     page.enter("Tag key", "aws:team").await;
     page.wait_until("a rejected tag", "named('input', 'Tag key').validationMessage.includes('reserved')").await;
+    page.enter("Tag key", "team").await;
+    page.enter("Tag value", "R&D").await;
+    let names_the_tag = "named('input', 'Tag value').validationMessage.startsWith('The tag value “R&D” contains')";
+    page.wait_until("a rejected value", names_the_tag).await;
     page.assert_no_errors();
 }
 
