@@ -7,6 +7,7 @@
 //! Changes to keys are KMS requests and do not pass through here. Changes to nodes, links and clocks use the same
 //! operations as the command line.
 
+mod calls;
 mod faults;
 mod node_queries;
 
@@ -85,8 +86,8 @@ impl Backend {
         respond_detached(async move { respond(backend.execute(&action, &body).await) })
     }
 
-    /// Returns a view by name. `past` is a key's state at an earlier log index, `calls` lists the recent KMS requests,
-    /// `cause` explains a failed one, `people` lists the users and roles, and `stand-ins` has the settings of the mock key stores.
+    /// Returns a view by name. `past` is a key's state at an earlier log index, `cause` explains a failed KMS request,
+    /// `people` lists the users and roles, and `stand-ins` has the settings of the mock key stores.
     async fn view(&self, view: &str, query: &Query) -> JsonResult {
         match view {
             "cluster" => Ok(json!({ "regions": self.sample().await?.full_json() })),
@@ -110,10 +111,6 @@ impl Backend {
                 let key = required_parameter(query, "key_id")?;
                 let at = required_parameter(query, "at")?;
                 Ok(history::key_at_index(&cluster, &region, key, at).await?)
-            }
-            "calls" => {
-                let proxy_page = |query| self.proxy_feed.page(query, self.world.clock.now()).ok();
-                node_queries::recent_calls(proxy_page, self.admin_clients().await?, query).await
             }
             "cause" => {
                 let request_id: String = required_parameter(query, "request_id")?;

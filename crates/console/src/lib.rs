@@ -319,13 +319,12 @@ impl Console {
 
     /// Responds to a `GET` of the view `name`. The view `minutes` is the timeline of the last ten minutes.
     async fn view(&self, name: &str, query: BTreeMap<String, String>) -> HookResponse {
-        match (name, self.request_feed.get()) {
-            ("minutes", _) => self.recent_history(&query),
-            ("operations", _) => HookResponse { status: 200, json: json!({ "operations": operations() }).to_string() },
-            ("calls", Some(calls)) => match calls.page(query, self.world.clock.now()) {
-                Ok(page) => HookResponse { status: 200, json: json!(page).to_string() },
-                Err(error) => error_response(400, &error),
-            },
+        match name {
+            "minutes" => self.recent_history(&query),
+            "operations" => HookResponse { status: 200, json: json!({ "operations": operations() }).to_string() },
+            "calls" => {
+                keyrum_control::http::respond(Box::pin(self.backend.calls(self.request_feed.get(), query)).await)
+            }
             _ => self.backend.handle_get(name, query).await,
         }
     }

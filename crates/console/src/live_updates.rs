@@ -1,7 +1,7 @@
 //! Streams updates to an open console page.
 //!
 //! Each stream polls a *view* (a named JSON document of the console), and sends the result when it has changed. Each
-//! result contains a *cursor*, a time or a request number, which the next poll passes back to get only newer data.
+//! result contains a *cursor*, a time or a position in the feed, which the next poll passes back to get only newer data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -23,7 +23,7 @@ pub(super) struct ExplainRequest {
 
 /// Returns the most recent requests of the proxy and of all nodes, merged by time. The proxy counts as the first node.
 ///
-/// Each node numbers its own requests. The response's `last` is a cursor that holds each node's latest number,
+/// Each node numbers its own requests. The response's `last` is a cursor that holds each node's own cursor,
 /// separated by dots. A client passes it back as `after` to get only newer requests. The `number` that identifies one
 /// request has the form `NODE_INDEX.NUMBER`.
 pub(super) async fn recent_calls(
