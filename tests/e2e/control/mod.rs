@@ -8,6 +8,7 @@ mod decisions;
 mod deployment;
 mod deterministic;
 mod discovery;
+mod feed;
 mod gitignore;
 mod http;
 mod overload;
