@@ -1,5 +1,5 @@
 //! Records the calls to KMS and the tagging API that a test cluster's endpoint has received since the last reset, so
-//! that tests can count them.
+//! that tests can count them. That includes the calls of the console's page, except for the reads that keep it current.
 //!
 //! This log is separate from the console's request feed for two reasons. It includes the calls that a fault kept from
 //! reaching a node, and it never omits a call silently. Beyond 18 MiB it drops the oldest calls, but counts them by
