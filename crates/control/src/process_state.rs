@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use keyrum_terminal::output::color::{Text, Tone};
 use serde::{Deserialize, Serialize};
 
 /// The state of a node's process. It is serialized as its display text.
@@ -27,6 +28,16 @@ pub enum ProcessState {
 }
 
 impl ProcessState {
+    /// Returns the state's text, in its color.
+    pub fn colored(&self) -> Text {
+        let tone = match self {
+            Self::Running | Self::InOneProcess => Tone::Good,
+            Self::Paused | Self::Unknown(_) => Tone::Warning,
+            Self::Killed | Self::Stopped | Self::Exited(_) | Self::Silent => Tone::Bad,
+        };
+        tone.paint(self)
+    }
+
     /// Returns whether the node is known to be running or paused.
     pub fn is_up(&self) -> bool {
         matches!(self, Self::Running | Self::InOneProcess | Self::Paused)

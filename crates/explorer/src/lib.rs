@@ -125,6 +125,6 @@ pub async fn explore(options: &ExploreOptions, interrupted: impl Future<Output =
 
 /// Prints the result, and writes the requested report files.
 fn print_and_write(result: &Exploration, options: &ExploreOptions) -> Result<(), Failure> {
-    output::report_line(&result.to_string(), &result.json())?;
+    output::report_line(&result.text(), &result.json())?;
     options.reports.write(|| exploration::html::report(result), || result.junit(), || result.json())
 }

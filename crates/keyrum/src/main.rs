@@ -269,10 +269,10 @@ fn init_logging() {
     const DEFAULT_FILTER: &str = "error,keyrum=warn,openraft=off";
     let filter = tracing_subscriber::EnvFilter::try_from_env("KEYRUM_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(DEFAULT_FILTER));
-    let colours = output::colour::is_enabled(&std::io::stderr());
+    let colors = output::color::is_enabled(&std::io::stderr());
     tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_ansi(colours)
+        .with_ansi(colors)
         // The subscriber would report a failed write on standard error, and panic if that failed too. A node's standard
         // error is a file, possibly on the same full disk that the log line is about.
         .log_internal_errors(false)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use keyrum_control::signals::Signals;
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::{Printable as _, Text};
 use keyrum_types::escape_for_terminal;
 use rustix::termios::tcgetwinsize;
 use tokio::time::{Instant, sleep_until};
@@ -32,13 +33,12 @@ impl AlternateScreen {
         Self
     }
 
-    fn draw(&self, text: &str) {
+    fn draw(&self, text: &Text) {
         // If the text is taller than the window, show its first lines.
         let rows = tcgetwinsize(io::stdout()).map_or(24, |size| usize::from(size.ws_row));
         output::print_styled(CURSOR_HOME, "");
-        let lines: Vec<_> = text.lines().take(rows.max(2) - 1).collect();
-        for line in lines {
-            output::print_styled(&output::colour::highlight(&escape_for_terminal(line)), "");
+        for line in text.for_stdout().lines().take(rows.max(2) - 1) {
+            output::print_styled(line, "");
             output::print_styled(ERASE_REST_OF_LINE, "\n");
         }
         output::print_styled(ERASE_BELOW, "");
@@ -53,7 +53,7 @@ impl Drop for AlternateScreen {
 
 /// Prints a status, which `render` formats as text or as JSON. With `watch`, repeats that until an interrupt, or until
 /// the output is closed.
-pub(crate) async fn show(watch: bool, mut render: impl AsyncFnMut() -> Result<String, Failure>) -> Result<(), Failure> {
+pub(crate) async fn show(watch: bool, mut render: impl AsyncFnMut() -> Result<Text, Failure>) -> Result<(), Failure> {
     if !watch {
         let rendered = render().await?;
         return Ok(output::report_line(&rendered, &rendered)?);
@@ -66,7 +66,7 @@ pub(crate) async fn show(watch: bool, mut render: impl AsyncFnMut() -> Result<St
     loop {
         let next = Instant::now() + REFRESH_INTERVAL;
         match &screen {
-            Some(screen) => screen.draw(&format!("{text}\nPress Ctrl-C to exit.\n")),
+            Some(screen) => screen.draw(&(text.clone() + "\nPress Ctrl-C to exit.\n")),
             None if !print_frame(&text)? => return Ok(()),
             None => {}
         }
@@ -76,7 +76,7 @@ pub(crate) async fn show(watch: bool, mut render: impl AsyncFnMut() -> Result<St
             rendered = async { sleep_until(next).await; render().await } => rendered,
         };
         // Show the error and keep polling, because the cluster may come back.
-        text = rendered.unwrap_or_else(|failure| format!("{failure}\n"));
+        text = rendered.unwrap_or_else(|failure| format!("{failure}\n").into());
     }
 }
 

@@ -14,7 +14,7 @@ use keyrum_terminal::output;
 use crate::measure::Metric;
 use crate::summary::Detail;
 pub use crate::wrapping::{fold, fold_timeline_row};
-pub use verdicts::{describe_expectations, print_and_write, print_warnings, write_files};
+pub use verdicts::{describe_expectations, print_and_write, print_warnings, tone_of, write_files};
 
 /// The outputs that the user requested for an experiment.
 #[derive(Debug, Clone, Default)]

@@ -152,7 +152,7 @@ async fn run_seeds(
                     _ => format!("seed {seed} {status}; replay: {}\n\n", replay_command(&args)),
                 };
                 if !output::is_json() {
-                    output::report_line(&text, "")?;
+                    output::report_line(&outputs::tone_of(status).paint_first_line(&text), "")?;
                 }
             }
         }
@@ -162,7 +162,7 @@ async fn run_seeds(
         "seeds": tally.runs(), "status": tally.status(), "passed": tally.passed,
         "inconclusive": tally.inconclusive, "failed": tally.failed,
     });
-    output::report_line(&format!("{tally}\n"), &summary.to_string())?;
+    output::report_line(&(outputs::tone_of(tally.status()).paint(&tally) + "\n"), &summary.to_string())?;
     Ok(ExitCode::from(tally.status().exit_code()))
 }
 

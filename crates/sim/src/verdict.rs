@@ -14,10 +14,11 @@ use keyrum_lab::experiment::{Status, Unchecked, describe_unchecked};
 use keyrum_lab::formatting::{count, list, shell_quote};
 use keyrum_lab::measure::{FaultImpact, Measurements, SIMULATION_LEGEND, impact_table, paragraph};
 use keyrum_lab::mechanisms::describe_skips;
-use keyrum_lab::outputs::{fold, fold_timeline_row};
+use keyrum_lab::outputs::{fold, fold_timeline_row, tone_of};
 use keyrum_lab::state_checks::Finding;
 use keyrum_lab::state_checks::exercised::RunMetrics;
 use keyrum_lab::summary::{Answer, Detail, Summary};
+use keyrum_terminal::output::color::Text;
 use keyrum_types::{Mechanism, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -196,36 +197,35 @@ pub fn format_fault_numbers(faults: &BTreeSet<usize>) -> String {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write_report(Detail::Full, f)
+        f.write_str(&self.report(Detail::Full))
     }
 }
 
 impl Verdict {
     /// Returns the report. That of a run that did not pass is always complete.
-    pub fn report(&self, detail: Detail) -> String {
-        fmt::from_fn(|f| self.write_report(detail, f)).to_string()
-    }
-
-    fn write_report(&self, detail: Detail, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub fn report(&self, detail: Detail) -> Text {
         let detail = if self.passed() { detail } else { Detail::Full };
+        let tone = tone_of(self.status);
+        let mut text = Text::default();
         if !self.passed() {
-            self.write_failure(f)?;
+            text += tone.paint_first_line(&fmt::from_fn(|f| self.write_failure(f)).to_string());
         }
 
-        write!(f, "{}", self.summary)?;
+        text += self.summary.to_string();
         if detail >= Detail::Evidence {
-            self.timeline.iter().try_for_each(|row| f.write_str(&fold_timeline_row(row)))?;
+            text += String::from_iter(self.timeline.iter().map(|row| fold_timeline_row(row)));
         }
-        f.write_str(&fold(&fmt::from_fn(|f| self.write_result(detail, f)).to_string()))?;
+        let result = fold(&fmt::from_fn(|f| self.write_result(detail, f)).to_string());
+        text += if self.passed() { tone.paint_first_line(&result) } else { Text::from(result) };
 
         if let Some(measurements) = &self.measurements
             && detail == Detail::Full
             && self.has_figures()
         {
             let seeds = format!("{SIMULATION_LEGEND} Other seeds give other figures; --seeds 10 shows their range.");
-            write!(f, "{measurements}{}{}", paragraph(&seeds), impact_table(&self.impacts))?;
+            text += format!("{measurements}{}{}", paragraph(&seeds), impact_table(&self.impacts));
         }
-        Ok(())
+        text
     }
 
     /// Writes the lines between the timeline and the measurements.

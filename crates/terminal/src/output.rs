@@ -4,7 +4,7 @@
 //! A command prints its progress with [`print`], and its result with [`report`]. After [`use_json`], standard output
 //! carries only JSON, in which the lines of progress become the field `messages`.
 
-pub mod colour;
+pub mod color;
 pub mod secret;
 
 use std::io::{self, Write};
@@ -14,6 +14,8 @@ use keyrum_runtime::lock;
 use keyrum_runtime::stdio::StdStream;
 use keyrum_types::escape_for_terminal;
 use serde_json::{Value, json};
+
+use color::{Printable, Text};
 
 /// The text that [`print`] has collected for the JSON result. It is set only with `--json`.
 static MESSAGES: OnceLock<Mutex<String>> = OnceLock::new();
@@ -28,17 +30,17 @@ pub fn is_json() -> bool {
     MESSAGES.get().is_some()
 }
 
-/// Prints a command's result: `json` with `--json`, or else `text`, whose verdicts are coloured on a terminal.
-pub fn report(text: &str, json: &Value) -> io::Result<()> {
+/// Prints a command's result: `json` with `--json`, or else `text`, which may be a colored [`Text`].
+pub fn report(text: &(impl Printable + ?Sized), json: &Value) -> io::Result<()> {
     report_line(text, &format!("{json:#}"))
 }
 
 /// Like [`report`], but for JSON that is already formatted, such as one line in a stream of results.
-pub fn report_line(text: &str, json: &str) -> io::Result<()> {
+pub fn report_line(text: &(impl Printable + ?Sized), json: &str) -> io::Result<()> {
     print_file(&if is_json() {
         escape_for_terminal(&format!("{}\n", json.trim_end())).into_owned()
     } else {
-        colour::highlight(&escape_for_terminal(text))
+        text.for_stdout()
     })
 }
 
@@ -87,15 +89,26 @@ pub fn print_file(text: &str) -> io::Result<()> {
 
 /// Formats rows as a table, in which each column is as wide as its widest cell.
 pub fn columns<const N: usize>(rows: &[[String; N]]) -> String {
+    let rows = Vec::from_iter(rows.iter().map(|row| row.each_ref().map(Text::from)));
+    colored_columns(&rows).to_string()
+}
+
+/// Like [`columns`], but keeps the colors of the cells.
+pub fn colored_columns<const N: usize>(rows: &[[Text; N]]) -> Text {
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
     let widths: Vec<usize> = (0..N).map(|column| width(column).unwrap_or(0)).collect();
-    let mut text = String::new();
-    for row in rows {
-        let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}"));
-        text.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
-        text.push('\n');
+    rows.iter().fold(Text::default(), |table, row| table + table_row(row, &widths))
+}
+
+/// Returns one line of a table whose columns have these widths.
+pub fn table_row(cells: &[Text], widths: &[usize]) -> Text {
+    let mut line = Text::default();
+    for (cell, width) in cells.iter().zip(widths) {
+        line += cell.clone();
+        line += " ".repeat(width.saturating_sub(cell.chars().count()) + 2);
     }
-    text
+    line.remove_trailing_space();
+    line + "\n"
 }
 
 /// A writer that discards all output once its pipe has been closed. It returns any other error, with a message that

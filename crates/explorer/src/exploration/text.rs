@@ -1,13 +1,14 @@
 //! Formats the result of `keyrum lab explore` as text for the terminal: the matrix, the findings, the notes and a
 //! summary. Each *case* is one fault injected at one call, and failed cases with the same cause form a *finding*.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use keyrum_lab::formatting::count;
-use keyrum_terminal::output::columns;
+use keyrum_terminal::output::color::{Text, Tone};
+use keyrum_terminal::output::colored_columns;
 use keyrum_terminal::wrap_words;
 
-use super::{Case, Exploration, Fault, Finding, UnclearCases, headed};
+use super::{Case, Exploration, Fault, Finding, UnclearCases, Verdict, headed};
 
 /// The maximum number of cases listed under a finding.
 const CASES_SHOWN_MAX: usize = 6;
@@ -16,7 +17,7 @@ const CASES_SHOWN_MAX: usize = 6;
 const WIDTH: usize = 100;
 
 /// The size of a row of the matrix: the call's ID, at most all faults, and the call's detail. It is fixed because
-/// [`columns`] takes arrays. Unused cells at the end of a row print nothing.
+/// [`colored_columns`] takes arrays. Unused cells at the end of a row print nothing.
 const COLUMNS: usize = Fault::ALL.len() + 2;
 
 /// The first lines of the report, if a program without reported tests has unclear cases.
@@ -25,14 +26,21 @@ Cases are unclear because the command failed under a lasting fault, and its exit
 If it checks nothing itself, as with an application, pass --may-fail. If it is a test, use Keyrum's package for
 Python, Node.js, Rust, Go or Java, or the test protocol, which reports why it failed.";
 
-impl fmt::Display for Exploration {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Exploration {
+    /// Returns the report for a terminal.
+    pub(crate) fn text(&self) -> Text {
+        let mut text = Text::default();
         if self.lacks_may_fail() {
-            writeln!(f, "{PLAIN_COMMAND_ADVICE}\n")?;
+            text += format!("{PLAIN_PROGRAM_ADVICE}\n\n");
         }
         if !self.calls.is_empty() {
-            writeln!(f, "{}", self.matrix())?;
+            text += self.matrix() + "\n";
         }
+        text + fmt::from_fn(|f| self.write_conclusions(f)).to_string()
+    }
+
+    /// Writes the findings, the notes and the summary.
+    fn write_conclusions(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for finding in &self.findings {
             writeln!(f, "{finding}")?;
         }
@@ -63,29 +71,42 @@ impl fmt::Display for Exploration {
             self.summary(),
         )
     }
-}
 
-impl Exploration {
     /// Returns the table of cases, with one row per call and one column per fault, followed by a legend.
-    fn matrix(&self) -> String {
+    fn matrix(&self) -> Text {
         let faults = self.faults();
-        let mut rows = vec![row("CALL", faults.iter().map(Fault::to_string), "")];
+        let mut rows = vec![row("CALL", faults.iter().map(|fault| Text::from(fault.to_string())), "")];
         for call in &self.calls {
-            let cell = |fault: &Fault| call.cases.get(fault).map_or_else(|| "-".to_owned(), Case::label);
+            let cell = |fault: &Fault| call.cases.get(fault).map_or_else(|| Text::from("-"), case_cell);
             rows.push(row(&call.id, faults.iter().map(cell), &call.detail));
         }
 
-        let mut text = columns(&rows);
+        let mut text = colored_columns(&rows);
         for verdict in self.unusual_verdicts() {
-            let _ = writeln!(text, "  {}: {}", verdict.label(), verdict.description());
+            text += Text::from("  ") + paint(verdict, verdict.label()) + format!(": {}\n", verdict.description());
         }
         text
     }
 }
 
+/// Returns a case's cell in the matrix.
+fn case_cell(case: &Case) -> Text {
+    if case.accepted && case.finding.is_none() { case.label().into() } else { paint(case.verdict, &case.label()) }
+}
+
+/// Returns a label in the color of its verdict, if that has one.
+fn paint(verdict: Verdict, label: &str) -> Text {
+    match verdict {
+        Verdict::Passed | Verdict::FailedSafely => Tone::Good.paint(label),
+        Verdict::Flaky => Tone::Warning.paint(label),
+        Verdict::Failed | Verdict::Hung | Verdict::Duplicate | Verdict::Harm => Tone::Bad.paint(label),
+        _ => label.into(),
+    }
+}
+
 /// Returns a row of the matrix, padded at its end with empty cells.
-fn row(id: &str, cases: impl Iterator<Item = String>, detail: &str) -> [String; COLUMNS] {
-    let mut cells = [id.to_owned()].into_iter().chain(cases).chain([detail.to_owned()]);
+fn row(id: &str, cases: impl Iterator<Item = Text>, detail: &str) -> [Text; COLUMNS] {
+    let mut cells = [Text::from(id)].into_iter().chain(cases).chain([Text::from(detail)]);
     std::array::from_fn(|_| cells.next().unwrap_or_default())
 }
 

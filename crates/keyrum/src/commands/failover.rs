@@ -19,6 +19,7 @@ use keyrum_provision::contents::SeedOptions;
 use keyrum_provision::{Position, SeedFile};
 use keyrum_runtime::Tasks;
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::Tone;
 use serde_json::json;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -58,7 +59,13 @@ async fn check_and_report(mut args: FailoverCheck, tasks: Tasks) -> Result<Statu
     // The JSON of a large deployment takes longer to build than its text.
     let json = std::cell::LazyCell::new(|| format!("{:#}\n", project.add_path_to(json!(report))));
     files.write(|| html(&report), || junit(&report), || json.to_string())?;
-    output::report_line(&report.text, if output::is_json() { &json } else { "" })?;
+    // The text starts with the worst outage.
+    let tone = match report.result {
+        Status::Ok | Status::Deferred | Status::Accepted | Status::Unused => Tone::Good,
+        Status::Unchecked => Tone::Warning,
+        Status::Broken => Tone::Bad,
+    };
+    output::report_line(&tone.paint_first_line(&report.text), if output::is_json() { &json } else { "" })?;
     Ok(report.result)
 }
 

@@ -11,6 +11,7 @@ use keyrum_control::faults::{ActiveFault, FaultReport, FaultRequest, FaultSpec};
 use keyrum_control::host::ProcessState;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::Text;
 use serde_json::{Value, json};
 
 use crate::{Failure, cli, selection, watch};
@@ -65,7 +66,7 @@ async fn heal(controller: &Controller, number: Option<u64>) -> Result<ExitCode, 
 async fn status(controller: &Controller, watch: bool) -> Result<ExitCode, Failure> {
     let render = async || {
         let report = controller.faults().await?;
-        Ok(if output::is_json() { format!("{:#}\n", to_json(&report)) } else { table(&report) })
+        Ok(if output::is_json() { format!("{:#}\n", to_json(&report)).into() } else { table(&report) })
     };
     watch::show(watch, render).await?;
     Ok(ExitCode::SUCCESS)
@@ -101,35 +102,35 @@ fn to_json(report: &FaultReport) -> Value {
 }
 
 /// Returns a table with a row for each node that is down or does not respond, and one for each active fault.
-fn table(report: &FaultReport) -> String {
+fn table(report: &FaultReport) -> Text {
     let format_millis = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000)).to_string();
-    let dash = || "-".to_owned();
     let headings = ["FAULT", "DESCRIPTION", "AGE", "REMAINING", "EFFECTS"];
-    let mut rows = vec![headings.map(str::to_owned)];
+    let mut rows = vec![headings.map(Text::from)];
 
     for node in &report.nodes {
         let condition = match (node.running, node.responds) {
             (true, true) => continue,
-            (true, false) => "not responding",
-            (false, _) => &node.process.to_string(),
+            (true, false) => Text::from("not responding"),
+            (false, _) => node.process.colored(),
         };
         let counts = format!("kills: {}, pauses: {}", node.kills, node.pauses);
-        let description = format!("{}: {condition}", node.node);
-        rows.push([dash(), description, dash(), dash(), counts]);
+        let description = Text::from(format!("{}: ", node.node)) + condition;
+        rows.push(["-".into(), description, "-".into(), "-".into(), counts.into()]);
     }
 
     for fault in report.summaries() {
-        rows.push([
+        let row = [
             fault.number.to_string(),
             fault.description,
             format_millis(fault.since_ms),
-            fault.left_ms.map_or_else(dash, format_millis),
+            fault.left_ms.map_or_else(|| "-".to_owned(), format_millis),
             fault.effects,
-        ]);
+        ];
+        rows.push(row.map(Text::from));
     }
 
     match rows.len() {
-        1 => "no active faults\n".to_owned(),
-        _ => output::columns(&rows),
+        1 => "no active faults\n".into(),
+        _ => output::colored_columns(&rows),
     }
 }

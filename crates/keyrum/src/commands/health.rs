@@ -14,6 +14,7 @@ use keyrum_control::discovery::run_file::RunFile;
 use keyrum_node::data::DataDir;
 use keyrum_server::paths::{LIVENESS_PATH, READINESS_PATH};
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::{Text, Tone};
 use serde_json::Value;
 
 use crate::cli::environment;
@@ -46,7 +47,7 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
 
     match (status, health["regions"].as_object()) {
         (StatusCode::OK, _) if args.live && health["status"] == "alive" => {
-            output::report(&format!("{url} is alive\n"), &health)?;
+            output::report(&(Text::from(format!("{url} is ")) + Tone::Good.paint("alive") + "\n"), &health)?;
             Ok(ExitCode::SUCCESS)
         }
         (StatusCode::OK, Some(regions)) => {
@@ -55,7 +56,8 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
                     .map_err(|reason| format!("{url} is not ready: {reason}"))?;
             }
             let names: Vec<_> = regions.keys().map(String::as_str).collect();
-            output::report(&format!("{url} is ready: {}\n", names.join(", ")), &health)?;
+            let text = Text::from(format!("{url} is ")) + Tone::Good.paint("ready");
+            output::report(&(text + format!(": {}\n", names.join(", "))), &health)?;
             Ok(ExitCode::SUCCESS)
         }
         _ => {

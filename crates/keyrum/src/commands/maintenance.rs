@@ -7,6 +7,7 @@ use keyrum_operator::certs::{self, RotationOptions};
 use keyrum_operator::domain_key::{self, Operation};
 use keyrum_operator::key_files::{self, BackupSource, LockOptions};
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::Text;
 use keyrum_types::Region;
 use serde_json::json;
 
@@ -18,7 +19,7 @@ pub(crate) async fn certs(command: Certs) -> Result<ExitCode, Failure> {
     match command {
         Certs::Status(args) => {
             let directory = selection::refreshed_data_dir(&args.cluster).await?;
-            let render = async || certs::status(&directory, output::is_json()).await;
+            let render = async || certs::status(&directory, output::is_json()).await.map(Text::from);
             watch::show(args.watch, render).await?;
             Ok(ExitCode::SUCCESS)
         }

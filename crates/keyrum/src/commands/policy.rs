@@ -10,6 +10,7 @@ use keyrum_provision::contents::SeedOptions;
 use keyrum_runtime::Tasks;
 use keyrum_server::explain::{Explanation, OneOrMore, Question};
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::{Text, Tone};
 use keyrum_types::{Arn, Region};
 use serde_json::json;
 
@@ -81,14 +82,13 @@ fn select_region(args: &Explain, running: &RunningCluster) -> Result<Region, Str
 }
 
 /// Formats an explanation as text.
-fn describe(explanation: &Explanation) -> String {
+fn describe(explanation: &Explanation) -> Text {
     let verdict = match explanation.allowed {
-        Some(true) => "ALLOWED",
-        Some(false) => "DENIED",
-        None => "NOT DECIDED",
+        Some(true) => Tone::Good.paint("ALLOWED"),
+        Some(false) => Tone::Bad.paint("DENIED"),
+        None => Tone::Warning.paint("NOT DECIDED"),
     };
-    let mut out =
-        format!("{verdict}: {} in {} by {}\n", explanation.operation, explanation.region, explanation.principal);
+    let mut out = format!(": {} in {} by {}\n", explanation.operation, explanation.region, explanation.principal);
     match (explanation.allowed, &explanation.message) {
         (Some(true), Some(message)) => {
             out += &format!("  The request is authorized, but would fail for another reason: {message}\n");
@@ -136,7 +136,7 @@ fn describe(explanation: &Explanation) -> String {
             out += &format!("  {line}\n");
         }
     }
-    out
+    verdict + out
 }
 
 #[cfg(test)]
@@ -164,7 +164,7 @@ mod tests {
         });
         let explanation: Explanation = serde_json::from_value(explanation).unwrap();
         assert_eq!(
-            describe(&explanation),
+            describe(&explanation).to_string(),
             "DENIED: Encrypt in us-east-1 by arn:aws:iam::111122223333:user/ada\n  \
              no\n\n\
              kms:Encrypt on arn:k: no resource-based policy allows it\n  \

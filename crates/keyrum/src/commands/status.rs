@@ -8,6 +8,7 @@ use keyrum_control::controller::Controller;
 use keyrum_control::faults::FaultReport;
 use keyrum_control::status::{NodeReport, leader_with_quorum};
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::{Text, Tone};
 use serde_json::json;
 
 use super::cluster::readiness::not_ready_cause;
@@ -37,6 +38,14 @@ impl RegionStatus {
             Self::Outage => "outage",
         }
     }
+
+    fn tone(self) -> Tone {
+        match self {
+            Self::Ready => Tone::Good,
+            Self::Degraded => Tone::Warning,
+            Self::Diverged | Self::Unavailable | Self::Outage => Tone::Bad,
+        }
+    }
 }
 
 /// Prints the summary, and fails if a Region cannot serve requests.
@@ -50,14 +59,14 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
         Controller::Local(local) => Some(std::path::absolute(&local.directory)?.display().to_string()),
         Controller::Remote(_) => None,
     };
-    let mut text = String::new();
-    text.extend(endpoint.iter().map(|url| format!("Endpoint  {url}\n")));
-    text.extend(data.iter().map(|data| format!("Data      {data}\n")));
+    let mut heading = String::new();
+    heading.extend(endpoint.iter().map(|url| format!("Endpoint  {url}\n")));
+    heading.extend(data.iter().map(|data| format!("Data      {data}\n")));
 
     let mut by_region = Vec::from_iter(report.nodes.chunk_by(|one, other| one.region() == other.region()));
     let default_region = report.default_region.as_ref().map(|region| region.as_str());
     by_region.sort_by_key(|nodes| Some(nodes[0].region()) != default_region);
-    let mut rows = vec![["REGION", "STATUS", "NODES READY", "LEADER"].map(str::to_owned)];
+    let mut rows = vec![["REGION", "STATUS", "NODES READY", "LEADER"].map(Text::from)];
     let mut regions = Vec::new();
     let mut is_available = true;
     for nodes in by_region {
@@ -70,20 +79,21 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
         is_available &= status.serves();
         let leader = leader_name(nodes, &ready);
         let counts = format!("{}/{}", ready.len(), nodes.len());
-        rows.push([region, status.name(), &counts, leader.as_deref().unwrap_or("-")].map(str::to_owned));
+        let status_cell = status.tone().paint(status.name());
+        rows.push([Text::from(region), status_cell, counts.into(), leader.as_deref().unwrap_or("-").into()]);
         regions.push(json!({
             "region": region, "status": status.name(), "nodes": nodes.len(),
             "nodes_ready": ready.len(), "leader": leader,
         }));
     }
-    text += &format!("\n{}", output::columns(&rows));
+    let mut text = Text::from(heading) + "\n" + output::colored_columns(&rows);
 
     let summaries = faults.as_ref().map(FaultReport::summaries);
     let mut lines = Vec::from_iter(report.nodes.iter().filter_map(problem_line));
     let active = summaries.iter().flatten();
-    lines.extend(active.map(|fault| format!("fault {}: {}\n", fault.number, fault.description)));
+    lines.extend(active.map(|fault| format!("fault {}: {}\n", fault.number, fault.description).into()));
     if !lines.is_empty() {
-        text += &format!("\n{}", lines.concat());
+        text = lines.into_iter().fold(text + "\n", |text, line| text + line);
     } else if faults.is_some() {
         text += "\nFaults: none\n";
     }
@@ -115,15 +125,14 @@ fn leader_name(nodes: &[NodeReport], ready: &[&NodeReport]) -> Option<String> {
 }
 
 /// Returns a line that describes why a node is not ready, or `None` if it is ready.
-fn problem_line(node: &NodeReport) -> Option<String> {
+fn problem_line(node: &NodeReport) -> Option<Text> {
     let cause = not_ready_cause(node)?;
-    Some(match node.status {
-        Some(_) => format!("{}: not ready ({cause})\n", node.node),
-        None if node.process_state.should_respond() => {
-            format!("{}: not responding\n", node.node)
-        }
-        None => format!("{}: {}\n", node.node, node.process_state),
-    })
+    let problem = match node.status {
+        Some(_) => Text::from(format!("not ready ({cause})")),
+        None if node.process_state.should_respond() => Text::from("not responding"),
+        None => node.process_state.colored(),
+    };
+    Some(Text::from(format!("{}: ", node.node)) + problem + "\n")
 }
 
 /// Returns whether a quorum of a Region's voters responds. The survivors of a quorum loss stay ready for some seconds.

@@ -8,7 +8,7 @@ use keyrum_node::data::DataDir;
 use keyrum_operator::exposure::network;
 use keyrum_server::paths::CONSOLE_PATH;
 use keyrum_terminal::output;
-use keyrum_types::escape_for_terminal;
+use keyrum_terminal::output::color::{Printable as _, Text, Tone};
 use sd_notify::NotifyState;
 
 use crate::cli::{DEFAULT_DATA_DIR, DEFAULT_PORT};
@@ -36,9 +36,9 @@ pub(crate) fn print(
         && (ephemeral || std::path::absolute(DEFAULT_DATA_DIR).is_ok_and(|default| default == data));
     let selector = if is_default { String::new() } else { format!(" --data {}", shell_quote(&data.to_string_lossy())) };
 
-    let text = format!(
+    let details = format!(
         "\
-keyrum is ready: {description}. Ctrl-C stops it.
+{description}. Ctrl-C stops it.
   endpoint {endpoint}{bound}{console}
   data     {data}{data_note}
   clients  eval \"$(keyrum env{selector})\"
@@ -46,5 +46,6 @@ keyrum is ready: {description}. Ctrl-C stops it.
         description = data_dir.manifest().describe_current(),
         data = data.display(),
     );
-    output::print_styled(&output::colour::highlight(&escape_for_terminal(&text)), "");
+    let text = Text::from("keyrum is ") + Tone::Good.paint("ready") + ": " + details;
+    output::print_styled(&text.for_stdout(), "");
 }

@@ -3,6 +3,7 @@
 use keyrum_checkers::export;
 use keyrum_control::Failure;
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::{Text, Tone};
 use serde_json::json;
 
 use super::{Outputs, fold, fold_timeline_row, write_output};
@@ -18,6 +19,15 @@ use crate::summary::{Detail, Summary};
 
 /// The maximum number of violations printed for each checker.
 const VIOLATIONS_SHOWN_MAX: usize = 3;
+
+/// Returns the tone of the line that states a status.
+pub fn tone_of(status: Status) -> Tone {
+    match status {
+        Status::Passed => Tone::Good,
+        Status::Inconclusive => Tone::Warning,
+        Status::Failed => Tone::Bad,
+    }
+}
 
 /// Prints the warnings about a scenario's script.
 pub fn print_warnings(scenario: &Scenario) {
@@ -35,13 +45,15 @@ pub fn print_and_write(
 ) -> Result<Status, Failure> {
     let conclusion = experiment.conclusion();
     let summary = Summary::of(experiment, seed, scenario, &outputs.metrics, outputs.measure);
-    let status = format_status(experiment, &conclusion);
+    let status = tone_of(conclusion.status).paint_first_line(&format_status(experiment, &conclusion));
     let evidence = String::from_iter(timeline(experiment).into_iter().map(|row| fold_timeline_row(&row.to_string())))
         + &fold(&format_verdicts(experiment));
     let mut text = match (conclusion.status, outputs.detail) {
-        (Status::Passed, Detail::Answer) => format!("{summary}{status}Show all details with --verbose.\n"),
-        (Status::Passed, _) => format!("{summary}{evidence}{status}"),
-        _ => format!("{status}  replay: {}\n\n{summary}{evidence}", experiment.replay),
+        (Status::Passed, Detail::Answer) => {
+            Text::from(summary.to_string()) + status + "Show all details with --verbose.\n"
+        }
+        (Status::Passed, _) => Text::from(format!("{summary}{evidence}")) + status,
+        _ => status + format!("  replay: {}\n\n{summary}{evidence}", experiment.replay),
     };
 
     let is_full = outputs.detail == Detail::Full || conclusion.status != Status::Passed;

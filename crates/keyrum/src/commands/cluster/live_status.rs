@@ -8,6 +8,7 @@ use keyrum_control::host::ProcessState;
 use keyrum_control::status::NodeReport;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
+use keyrum_terminal::output::color::Text;
 use keyrum_terminal::{output, wrap_words};
 use tokio::time::Instant;
 
@@ -26,7 +27,7 @@ pub(super) async fn watch(controller: &Controller) -> Result<(), Failure> {
         let reports = controller.status().await?.nodes;
         let problems = describe_problems(&reports, World::real().clock.now()) + &describe_broken_channels(&reports);
         let current = AppliedSample::from_reports(&reports);
-        let text = format!("{}{}", table(&reports, &previous, &current), wrap_lines(&problems));
+        let text = table(&reports, &previous, &current) + wrap_lines(&problems);
         previous = current;
         Ok(text)
     };
@@ -61,16 +62,16 @@ impl AppliedSample {
 
 /// Returns the table of nodes. A node that reports no status shows its process state instead of a role, or `silent` if
 /// its process is running.
-fn table(reports: &[NodeReport], previous: &AppliedSample, current: &AppliedSample) -> String {
-    let mut rows = vec![HEADINGS.map(str::to_owned)];
+fn table(reports: &[NodeReport], previous: &AppliedSample, current: &AppliedSample) -> Text {
+    let mut rows = vec![HEADINGS.map(Text::from)];
     for report in reports {
         let Some(status) = &report.status else {
-            let mut row = HEADINGS.map(|_| "-".to_owned());
-            row[0] = report.node.to_string();
+            let mut row = HEADINGS.map(|_| Text::from("-"));
+            row[0] = report.node.to_string().into();
             row[1] = if report.process_state.should_respond() {
-                ProcessState::Silent.to_string()
+                ProcessState::Silent.colored()
             } else {
-                report.process_state.to_string()
+                report.process_state.colored()
             };
             rows.push(row);
             continue;
@@ -85,7 +86,7 @@ fn table(reports: &[NodeReport], previous: &AppliedSample, current: &AppliedSamp
             .max();
         let applied = status.applied.unwrap_or(0);
         let rate = current.apply_rate(previous, &report.node);
-        rows.push([
+        let row = [
             report.node.to_string(),
             role(status),
             status.term.to_string(),
@@ -94,9 +95,10 @@ fn table(reports: &[NodeReport], previous: &AppliedSample, current: &AppliedSamp
             rate.map_or_else(|| "-".to_owned(), |rate| rate.to_string()),
             status.proposing.to_string(),
             status.keys.to_string(),
-        ]);
+        ];
+        rows.push(row.map(Text::from));
     }
-    output::columns(&rows)
+    output::colored_columns(&rows)
 }
 
 fn role(status: &NodeStatus) -> String {

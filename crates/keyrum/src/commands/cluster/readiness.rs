@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use keyrum_consensus::NodeStatus;
 
 use keyrum_control::status::NodeReport;
+use keyrum_terminal::output::color::{Text, Tone};
 
 /// Returns the name of the cause if the node is not ready.
 pub(crate) fn not_ready_cause(report: &NodeReport) -> Option<&'static str> {
@@ -15,8 +16,11 @@ pub(crate) fn not_ready_cause(report: &NodeReport) -> Option<&'static str> {
 }
 
 /// Returns a node's cell in the READY column.
-pub(super) fn cell(report: &NodeReport) -> String {
-    not_ready_cause(report).map_or_else(|| "yes".to_owned(), |cause| format!("no:{cause}"))
+pub(super) fn cell(report: &NodeReport) -> Text {
+    match not_ready_cause(report) {
+        None => Tone::Good.paint("yes"),
+        Some(cause) => Tone::Bad.paint("no") + format!(":{cause}"),
+    }
 }
 
 /// Returns everything that keeps a node from serving, each reason once.

@@ -8,6 +8,7 @@ use keyrum_control::controller::Controller;
 use keyrum_control::status::NodeReport;
 use keyrum_runtime::World;
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::Text;
 
 use super::problems::{describe_membership, describe_problems};
 use super::{live_status, readiness};
@@ -34,7 +35,7 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
              or prints why it cannot. The cluster rejects stop requests until the file is restored\n",
         );
     }
-    let text = format!("{}{node_problems}", table(&reports));
+    let text = table(&reports) + node_problems;
     output::report_line(&text, &serde_json::to_string_pretty(&reports)?)?;
 
     let ready = readiness::check(&reports);
@@ -96,14 +97,16 @@ const HEADINGS: [&str; 13] = [
 
 /// Returns the table of nodes. DIGEST shows a prefix of the state's digest and the log index that it covers. VERSION
 /// shows the binary's version and the highest feature level that it supports.
-fn table(reports: &[NodeReport]) -> String {
+fn table(reports: &[NodeReport]) -> Text {
     let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |n| n.to_string());
-    let mut rows = vec![HEADINGS.map(str::to_owned)];
+    let mut rows = vec![HEADINGS.map(Text::from)];
     for report in reports {
-        let cell = |get: &dyn Fn(&NodeStatus) -> String| report.status.as_ref().map_or_else(|| "-".to_owned(), get);
+        let cell = |get: &dyn Fn(&NodeStatus) -> String| {
+            Text::from(report.status.as_ref().map_or_else(|| "-".to_owned(), get))
+        };
         rows.push([
-            report.node.to_string(),
-            report.process_state.to_string(),
+            report.node.to_string().into(),
+            report.process_state.colored(),
             cell(&|s| format!("{:?}", s.role).to_lowercase()),
             cell(&|s| s.term.to_string()),
             cell(&|s| number(s.leader)),
@@ -117,5 +120,5 @@ fn table(reports: &[NodeReport]) -> String {
             readiness::cell(report),
         ]);
     }
-    output::columns(&rows)
+    output::colored_columns(&rows)
 }

@@ -5,11 +5,12 @@ use std::process::ExitCode;
 
 use keyrum_control::signals::INTERRUPTED;
 use keyrum_lab::experiment::Status;
-use keyrum_lab::outputs::fold;
+use keyrum_lab::outputs::{fold, tone_of};
 use keyrum_lab::summary::{Detail, Summary};
 use keyrum_lab::sweep::Sweep;
 use keyrum_sim::{Series, SimOptions};
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::Text;
 use tokio::time::Instant;
 
 use super::batch;
@@ -54,8 +55,8 @@ pub(super) async fn run(args: &LabSim, options: &SimOptions) -> Result<ExitCode,
                 is_found.set(args.is_search());
             }
             let mut text = match series.add_verdict(&verdict) {
-                Some(line) if has_failed || !args.is_search() => line + "\n",
-                _ => String::new(),
+                Some(line) if has_failed || !args.is_search() => tone_of(verdict.status).paint_first_line(&line) + "\n",
+                _ => Text::default(),
             };
             summary.merge(&verdict.summary);
             if detail == Detail::Full
@@ -70,36 +71,37 @@ pub(super) async fn run(args: &LabSim, options: &SimOptions) -> Result<ExitCode,
     .await?;
     series.wall_time = started.elapsed();
 
-    let mut text = fold(&series.to_string());
+    let tone = tone_of(series.tally().status());
+    let mut text = tone.paint_first_line(&fold(&series.to_string()));
     // A search that a failure has ended has not had the time to reach everything.
     if !is_found.get() {
         text += &fold(&series.never_reached().to_string());
     }
     if args.outputs.measure && detail == Detail::Full {
-        text = format!("\nMeasured over all seeds:\n{}\n{text}", measured.metric_tables(table_width()));
+        text = Text::from(format!("\nMeasured over all seeds:\n{}\n", measured.metric_tables(table_width()))) + text;
     }
     // The statistics of a search do not help to answer a script or a question.
     let asks = options.scenario.script().is_some() || options.scenario.question.is_some();
     let is_brief = asks && !args.is_swarm() && detail != Detail::Full && !args.require_reached;
     if is_brief {
-        text = format!("{}\n", series.tally());
+        text = tone.paint(series.tally()) + "\n";
         if series.runs() > 0 {
             text += "Figures are medians over the seeds. Show all details with --verbose.\n";
         }
     }
-    text = format!("{summary}{text}");
+    text = Text::from(summary.to_string()) + text;
     if interrupted {
-        text = format!("interrupted after {} of {count} seeds\n{text}", series.runs());
+        text = Text::from(format!("interrupted after {} of {count} seeds\n", series.runs())) + text;
     }
 
     let table = series.fault_table();
     // Beside JSON or Markdown, the summary for people goes to standard error.
     let result = if args.markdown {
-        table.markdown()
+        Text::from(table.markdown())
     } else if is_brief {
         text.clone()
     } else {
-        format!("{text}{table}")
+        text.clone() + table.to_string()
     };
     output::report_line(&result, &series.json().to_string())?;
     if args.markdown || output::is_json() {

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use keyrum_control::history;
 use keyrum_control::history::verify::{self, Verification};
 use keyrum_terminal::output;
+use keyrum_terminal::output::color::{Text, Tone};
 use keyrum_terminal::progress::Progress;
 use serde_json::json;
 
@@ -27,7 +28,8 @@ pub(crate) async fn verify(args: LogVerify) -> Result<ExitCode, Failure> {
         let (text, json) = match result {
             Ok(result) => (describe(&result), json!(result)),
             Err(error) => {
-                (format!("{region}: NOT VERIFIED: {error}\n"), json!({ "region": region, "error": error.to_string() }))
+                let text = Text::from(format!("{region}: ")) + Tone::Bad.paint("NOT VERIFIED") + format!(": {error}\n");
+                (text, json!({ "region": region, "error": error.to_string() }))
             }
         };
         output::report_line(&text, &json.to_string())?;
@@ -35,16 +37,15 @@ pub(crate) async fn verify(args: LogVerify) -> Result<ExitCode, Failure> {
     Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn describe(result: &Verification) -> String {
+fn describe(result: &Verification) -> Text {
     let verdict = match (result.differences.first(), result.not_covered.is_empty()) {
-        (Some(first), _) => format!("DIFFERS, first at log entry {}", first.index),
-        (None, _) if !result.read_errors.is_empty() => "NOT VERIFIED".to_owned(),
-        (None, true) => "ok".to_owned(),
-        (None, false) => "ok as far as covered".to_owned(),
+        (Some(first), _) => Tone::Bad.paint("DIFFERS") + format!(", first at log entry {}", first.index),
+        (None, _) if !result.read_errors.is_empty() => Tone::Bad.paint("NOT VERIFIED"),
+        (None, true) => Tone::Good.paint("ok"),
+        (None, false) => Tone::Warning.paint("ok as far as covered"),
     };
 
-    let mut lines = vec![format!("{}: {verdict}", result.region)];
-    lines.push(format!("  Read {} history entries from {}.", result.entries, result.nodes.join(", ")));
+    let mut lines = vec![format!("  Read {} history entries from {}.", result.entries, result.nodes.join(", "))];
     if let Some((from, through)) = result.replayed {
         let scope = if result.is_whole_state { "the whole state" } else { "the keys created in that range" };
         lines.push(format!(
@@ -60,5 +61,5 @@ fn describe(result: &Verification) -> String {
         let advice = "Keep a copy of the data directory. If one node differs from the others, replace it with `keyrum cluster remove` and `keyrum cluster add`.";
         lines.push(format!("  {advice}"));
     }
-    lines.join("\n") + "\n"
+    Text::from(format!("{}: ", result.region)) + verdict + format!("\n{}\n", lines.join("\n"))
 }

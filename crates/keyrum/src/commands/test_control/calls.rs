@@ -1,12 +1,12 @@
 //! `keyrum test calls`: prints the calls page by page, so that neither this command nor the cluster holds a copy of all.
 
 use std::io::{self, Write as _};
-use std::iter;
 
 use keyrum_control::controller::Controller;
 use keyrum_endpoint::call_log::{CallFilter, CallList, CallSelection, LoggedCall};
 use keyrum_runtime::stdio::StdStream;
-use keyrum_terminal::output::{self, IgnoreBrokenPipe, colour};
+use keyrum_terminal::output::color::{Printable, Text, Tone};
+use keyrum_terminal::output::{self, IgnoreBrokenPipe};
 use keyrum_types::{escape_for_terminal, last_field_of};
 
 use crate::Failure;
@@ -73,7 +73,7 @@ impl Printer {
     }
 
     fn add(&mut self, calls: &[LoggedCall]) -> io::Result<()> {
-        let text = if output::is_json() { self.json_items(calls)? } else { self.rows(calls) };
+        let text = if output::is_json() { Text::from(self.json_items(calls)?) } else { self.rows(calls) };
         self.count += calls.len() as u64;
         self.write(&text)
     }
@@ -89,10 +89,8 @@ impl Printer {
         self.write(&format!("{}]{other_fields}\n", if self.count == 0 { "" } else { "\n  " }))
     }
 
-    fn write(&mut self, text: &str) -> io::Result<()> {
-        let text = escape_for_terminal(text);
-        let text = if output::is_json() { text } else { colour::highlight(&text).into() };
-        self.out.write_all(text.as_bytes())
+    fn write(&mut self, text: &(impl Printable + ?Sized)) -> io::Result<()> {
+        self.out.write_all(text.for_stdout().as_bytes())
     }
 
     fn json_items(&self, calls: &[LoggedCall]) -> io::Result<String> {
@@ -108,7 +106,7 @@ impl Printer {
         Ok(text)
     }
 
-    fn rows(&mut self, calls: &[LoggedCall]) -> String {
+    fn rows(&mut self, calls: &[LoggedCall]) -> Text {
         let rows = Vec::from_iter(calls.iter().map(cells));
         for row in &rows {
             for (width, cell) in self.widths.iter_mut().zip(row) {
@@ -116,44 +114,35 @@ impl Printer {
             }
         }
 
-        let mut text = String::new();
+        let mut text = Text::default();
         if self.count == 0 && !calls.is_empty() {
-            self.add_row(&mut text, &HEADER.map(str::to_owned));
+            text += output::table_row(&HEADER.map(Text::from), &self.widths);
         }
         for (row, call) in rows.iter().zip(calls) {
-            self.add_row(&mut text, row);
-            text.extend(details(call).iter().map(|line| format!("      {line}\n")));
+            text += output::table_row(row, &self.widths);
+            text += String::from_iter(details(call).iter().map(|line| format!("      {line}\n")));
         }
         text
-    }
-
-    fn add_row(&self, text: &mut String, row: &[String; HEADER.len()]) {
-        let [padded @ .., last] = row;
-        for (cell, width) in padded.iter().zip(self.widths) {
-            text.push_str(cell);
-            text.extend(iter::repeat_n(' ', width + 2 - cell.chars().count()));
-        }
-        text.extend([last.as_str(), "\n"]);
     }
 }
 
 /// Returns a call's cells, in the order of the [`HEADER`].
-fn cells(call: &LoggedCall) -> [String; HEADER.len()] {
+fn cells(call: &LoggedCall) -> [Text; HEADER.len()] {
     let result = match (&call.error, call.status) {
-        (Some(error), _) => error,
-        (None, Some(_)) => "ok",
-        (None, None) => "no response",
+        (Some(error), _) => Text::from(error.to_string()),
+        (None, Some(_)) => Tone::Good.paint("ok"),
+        (None, None) => Text::from("no response"),
     };
     let injected = call.fault.map(|number| format!(" (fault {number})"));
     let role = call.undeclared_role.as_deref().map(last_field_of);
     let role = role.map(|role| format!(" (undeclared {})", escape_for_terminal(role)));
     [
-        call.number.to_string(),
-        call.region.as_ref().map_or("-", |region| region.as_str()).to_owned(),
-        call.operation.to_string(),
-        escape_for_terminal(call.key.as_deref().unwrap_or("-")).to_string(),
-        format!("{result}{}{}", injected.unwrap_or_default(), role.unwrap_or_default()),
-        summary(call).first().map_or("-", String::as_str).to_owned(),
+        call.number.to_string().into(),
+        call.region.as_ref().map_or("-", |region| region.as_str()).into(),
+        call.operation.to_string().into(),
+        escape_for_terminal(call.key.as_deref().unwrap_or("-")).into_owned().into(),
+        result + injected.unwrap_or_default() + role.unwrap_or_default(),
+        summary(call).first().map_or("-", String::as_str).into(),
     ]
 }
 
