@@ -79,8 +79,8 @@ pub struct SupervisorSettings {
     pub operator: Option<Arc<OperatorConnector>>,
     /// The endpoint's API faults. Only a test cluster has them.
     pub api_faults: Option<Arc<ApiFaults>>,
-    /// Whether the cluster runs until a command exits (`keyrum dev -- COMMAND`). A request then cannot stop it.
-    pub runs_command: bool,
+    /// Whether the cluster runs until a program exits (`keyrum dev -- COMMAND`). A request then cannot stop it.
+    pub runs_program: bool,
     /// Whether other AWS Regions start on first use.
     pub first_use: bool,
     /// Whether the cluster's data need not last, as with `--ephemeral` or `--disposable`.

@@ -24,7 +24,7 @@ impl Supervisor {
             self.world.sleep_aligned(CHECK_INTERVAL).await;
 
             // `keyrum dev -- COMMAND` still has to return its command's exit status.
-            if !self.settings.runs_command && self.has_lost_cluster() {
+            if !self.settings.runs_program && self.has_lost_cluster() {
                 return SupervisorError::ClusterLost(self.data_dir().root().to_owned());
             }
 

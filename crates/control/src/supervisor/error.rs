@@ -63,7 +63,7 @@ pub enum SupervisorError {
     #[error(
         "nothing was stopped: this cluster was started with `keyrum dev -- COMMAND`, and stops when that command exits"
     )]
-    RunsCommand,
+    RunsProgram,
     #[error(
         "nothing was copied: a cluster that runs in one process (`keyrum dev`) cannot be copied while it is \
          running; stop it with `keyrum cluster stop`, then run this command again"

@@ -169,7 +169,7 @@ impl Supervisor {
             {
                 Err(SupervisorError::LabAttached)
             }
-            Request::Stop if self.settings.runs_command => Err(SupervisorError::RunsCommand),
+            Request::Stop if self.settings.runs_program => Err(SupervisorError::RunsProgram),
             // Only a test cluster has API faults.
             Request::Reset if self.settings.api_faults.is_none() => Err(SupervisorError::NotATestCluster),
             _ => Ok(()),

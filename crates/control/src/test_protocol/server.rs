@@ -120,12 +120,12 @@ impl TestServer {
     }
 
     /// Opens the test that `keyrum dev -- COMMAND` is, until the command begins a test of its own.
-    pub async fn begin_command(&self) {
+    pub async fn begin_program(&self) {
         self.tests.lock().await.open_command();
     }
 
     /// Ends the command's test. Returns `None` if the command has begun and ended tests of its own instead.
-    pub async fn end_command(&self, outcome: Outcome) -> Result<Option<EndResponse>, String> {
+    pub async fn end_program(&self, outcome: Outcome) -> Result<Option<EndResponse>, String> {
         let mut tests = self.tests.lock().await;
         if tests.count() == 0 {
             return Ok(None);

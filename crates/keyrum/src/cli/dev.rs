@@ -139,8 +139,8 @@ pub(crate) struct Dev {
     pub(crate) role: super::RoleArgs,
     /// Command to run once every Region has a leader, with environment variables that point AWS clients at the cluster.
     /// When the command exits, Keyrum stops and exits with the same status, or with 1 if a fault has affected nothing
-    #[arg(last = true, value_name = "COMMAND")]
-    pub(crate) command: Vec<OsString>,
+    #[arg(id = "command", last = true, value_name = "COMMAND")]
+    pub(crate) program: Vec<OsString>,
 }
 
 impl Dev {
@@ -152,16 +152,16 @@ impl Dev {
     /// Returns the ports that the endpoint listens on. The list is never empty.
     pub(crate) fn ports(&self) -> Vec<u16> {
         match &self.port[..] {
-            [] if self.command.is_empty() => vec![DEFAULT_PORT],
+            [] if self.program.is_empty() => vec![DEFAULT_PORT],
             [] => vec![0],
             ports => ports.to_vec(),
         }
     }
 
-    /// Returns whether the data is stored in a temporary directory: with `--ephemeral`, or with a command and no
+    /// Returns whether the data is stored in a temporary directory: with `--ephemeral`, or with a program and no
     /// `--data`.
     pub(crate) fn is_ephemeral(&self) -> bool {
-        self.ephemeral || (self.data.is_none() && !self.command.is_empty())
+        self.ephemeral || (self.data.is_none() && !self.program.is_empty())
     }
 
     /// Returns the data directory. An ephemeral cluster does not use it.

@@ -44,7 +44,7 @@ fn dev_with_a_command_defaults_to_a_private_cluster() {
             panic!("{flags}")
         };
         assert_eq!((dev.ports(), dev.is_ephemeral()), (vec![port], ephemeral));
-        assert_eq!(dev.command, ["pytest", "--port", "1"]);
+        assert_eq!(dev.program, ["pytest", "--port", "1"]);
     }
     assert!(parse("keyrum dev pytest").is_err());
 }

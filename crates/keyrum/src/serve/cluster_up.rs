@@ -78,7 +78,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         ready_file: args.ready_file.clone(),
         operator: discovery::load_operator(&data_dir)?,
         api_faults: host.proxy.api_faults.clone(),
-        runs_command: false,
+        runs_program: false,
         first_use: false,
         is_disposable: false,
         client_context: topology.emulation.client_context.clone(),

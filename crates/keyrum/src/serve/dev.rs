@@ -5,12 +5,12 @@
 //! Region that is not running yet can start on *first use*: a gate in front of the endpoint holds each request until
 //! its Region runs. The *local-kms port* imitates the emulator of that name.
 
-mod command;
 mod first_use;
 pub(super) mod hooks;
 mod init_scripts;
 pub(super) mod local_kms_env;
 mod localstack;
+mod program;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ use crate::serve::node::wait_for_stdin_close;
 use crate::serve::{banner, console, listen};
 use crate::{Failure, cli, comparison};
 
-/// Runs the cluster until it receives a signal or a stop request, or until its command exits.
+/// Runs the cluster until it receives a signal or a stop request, or until its program exits.
 pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
     let mut world = World::real();
@@ -80,7 +80,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     }
     let (mut topology, tls) = build_topology(&args, &layout)?;
     layout.contents.waits_for_replicas = !topology.holds_seeded_replicas();
-    if !args.command.is_empty() {
+    if !args.program.is_empty() {
         layout.contents.summary = SummaryOutput::Stderr;
     }
     let temp_dir = create_temp_dir(&args)?;
@@ -232,7 +232,7 @@ fn create_temp_dir(args: &cli::Dev) -> Result<Option<TempDir>, Failure> {
     }
     keyrum_types::durability::declare_disposable();
     // Other `keyrum` commands must not discover the private cluster of `keyrum dev -- COMMAND` or of a test fixture.
-    let discoverable = args.command.is_empty() && !args.until_stdin_closes;
+    let discoverable = args.program.is_empty() && !args.until_stdin_closes;
     let dir = ephemeral::create(discoverable).map_err(|error| {
         format!(
             "cannot create a temporary directory for --ephemeral ({error}); set the environment variable TMPDIR \
@@ -284,17 +284,17 @@ fn finish_with_data(args: &cli::Dev, temp_dir: Option<TempDir>, data: &Path) -> 
             format!("removed the temporary data in {}", path.display())
         }
     };
-    let runs_command = !args.command.is_empty();
-    // After a command, print this message only if data remains on disk.
-    if !runs_command || !args.is_ephemeral() {
-        print_status(runs_command, &format!("keyrum: stopped; {data_note}\n"));
+    let runs_program = !args.program.is_empty();
+    // After a program, print this message only if data remains on disk.
+    if !runs_program || !args.is_ephemeral() {
+        print_status(runs_program, &format!("keyrum: stopped; {data_note}\n"));
     }
     Ok(())
 }
 
-/// Prints to standard output, or to standard error if the user's command owns standard output.
-fn print_status(runs_command: bool, text: &str) {
-    if runs_command { output::print_stderr(text.trim_end()) } else { output::print_best_effort(text) }
+/// Prints to standard output, or to standard error if the user's program owns standard output.
+fn print_status(runs_program: bool, text: &str) {
+    if runs_program { output::print_stderr(text.trim_end()) } else { output::print_best_effort(text) }
 }
 
 /// The settings and parts from which both the supervisor and the endpoint are built.
@@ -325,14 +325,14 @@ impl<'a> Assembly<'a> {
         inputs: Vec<PathBuf>,
         policy: &FirstUsePolicy,
     ) -> Arc<Supervisor> {
-        let runs_command = !self.args.command.is_empty();
+        let runs_program = !self.args.program.is_empty();
         let settings = SupervisorSettings {
             ready_file: self.args.ready_file.clone(),
             project: self.args.choice.project.clone(),
             inputs,
             operator: None,
             api_faults: Some(self.api_faults.clone()),
-            runs_command,
+            runs_program,
             first_use: policy.is_enabled,
             is_disposable: self.args.is_disposable(),
             client_context: self.topology.emulation.client_context.clone(),
@@ -358,7 +358,7 @@ impl<'a> Assembly<'a> {
             required_waits: topology.required_waits.clone(),
             is_disposable: args.is_disposable(),
             had_data: has_data.into(),
-            runs_command: !args.command.is_empty(),
+            runs_program: !args.program.is_empty(),
             started: Instant::now(),
         })
     }
@@ -446,7 +446,7 @@ impl<'a> Assembly<'a> {
 
 /// One run of the cluster, from the start of its nodes until it is time to shut down.
 struct Session<'s> {
-    /// The flags. The user's command, if there is one, runs alongside the cluster and owns standard output.
+    /// The flags. The user's program, if there is one, runs alongside the cluster and owns standard output.
     args: &'s cli::Dev,
     supervisor: &'s Arc<Supervisor>,
     addrs: Vec<SocketAddr>,
@@ -458,14 +458,14 @@ struct Session<'s> {
 }
 
 impl Session<'_> {
-    /// Starts the cluster, and waits for an interrupt or for the command to exit.
+    /// Starts the cluster, and waits for an interrupt or for the program to exit.
     async fn run(&self, listeners: Listeners, signals: &mut Signals) -> Result<ExitCode, Failure> {
         let mut stdin_closed = pin!(async {
             if self.args.until_stdin_closes { wait_for_stdin_close().await } else { std::future::pending().await }
         });
-        // If the command never runs, do not report success.
+        // If the program never runs, do not report success.
         let interrupted =
-            Ok(if self.args.command.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(INTERRUPTED) });
+            Ok(if self.args.program.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(INTERRUPTED) });
 
         let addresses = {
             let has_signal = AtomicBool::new(false);
@@ -491,7 +491,7 @@ impl Session<'_> {
             None => None,
         };
         let data = self.supervisor.data_dir().root().to_owned();
-        let identity = match self.args.command[..] {
+        let identity = match self.args.program[..] {
             [] => OwnIdentity::default(),
             _ => OwnIdentity::inspect(&Controller::Local(LocalCluster::at(data.clone()))).await?,
         };
@@ -505,29 +505,29 @@ impl Session<'_> {
         .with_first_use(|name| self.first_use.policy().admit(name).ok());
         client_env.check_identity()?;
 
-        let command = async {
-            match &self.args.command[..] {
+        let program = async {
+            match &self.args.program[..] {
                 [] => {
                     self.supervisor.wait_for_interrupt(async || signals.next().await).await;
                     Ok(ExitCode::SUCCESS)
                 }
-                command => self.run_as_test(command::run(command, &client_env, signals)).await,
+                program => self.run_as_test(program::run(program, &client_env, signals)).await,
             }
         };
         tokio::select! {
-            code = command => code,
+            code = program => code,
             () = &mut stdin_closed => Ok(ExitCode::SUCCESS),
         }
     }
 
-    /// Runs the command as one test, and prints its report. A failed command keeps its exit code.
-    async fn run_as_test(&self, command: impl Future<Output = std::io::Result<ExitCode>>) -> Result<ExitCode, Failure> {
+    /// Runs the program as one test, and prints its report. A failed program keeps its exit code.
+    async fn run_as_test(&self, program: impl Future<Output = std::io::Result<ExitCode>>) -> Result<ExitCode, Failure> {
         let tests = self.control.tests();
-        tests.begin_command().await;
-        let code = command.await?;
+        tests.begin_program().await;
+        let code = program.await?;
 
         let outcome = if code == ExitCode::SUCCESS { Outcome::Passed } else { Outcome::Failed };
-        let (passed, report) = match tests.end_command(outcome).await {
+        let (passed, report) = match tests.end_program(outcome).await {
             Ok(Some(end)) => (end.passed, end.report),
             Ok(None) => return Ok(code),
             Err(cause) => (false, format!("keyrum: cannot review the command's faults: {cause}")),
@@ -551,7 +551,7 @@ impl Session<'_> {
         let addresses = self.supervisor.publish_ready_file()?;
         // A fixture reads the addresses from the ready file, and shows this output after each failed test.
         let is_fixture = self.args.until_stdin_closes && self.args.ready_file.is_some();
-        if self.args.command.is_empty() && !is_fixture {
+        if self.args.program.is_empty() && !is_fixture {
             let data_dir = self.supervisor.data_dir();
             banner::print(&addresses, &data_dir, &self.addrs, self.args.is_ephemeral(), !self.args.console.no_console);
             if let Some(addr) = self.local_kms_addr {

@@ -47,8 +47,8 @@ pub(crate) struct DevHooks {
     pub(crate) is_disposable: bool,
     /// Whether the init scripts ran on data from an earlier start, in which their resources may already exist.
     pub(crate) had_data: AtomicBool,
-    /// Whether a command (`keyrum dev -- COMMAND`) owns standard output, so that `Ready.` must not be printed.
-    pub(crate) runs_command: bool,
+    /// Whether a program (`keyrum dev -- COMMAND`) owns standard output, so that `Ready.` must not be printed.
+    pub(crate) runs_program: bool,
     /// When the process started.
     pub(crate) started: Instant,
 }
@@ -140,7 +140,7 @@ impl DevHooks {
         }
 
         self.run_scripts(endpoint, region).await;
-        if !self.runs_command {
+        if !self.runs_program {
             output::print_best_effort(READY);
         }
         emptied

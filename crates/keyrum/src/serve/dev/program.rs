@@ -1,4 +1,4 @@
-//! `keyrum dev -- COMMAND`: runs the user's command with environment variables that point AWS clients at the cluster.
+//! `keyrum dev -- COMMAND`: runs the user's program with environment variables that point AWS clients at the cluster.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,28 +12,28 @@ use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use tokio::process::Command;
 
-/// The exit code that shells use for a command that does not exist.
+/// The exit code that shells use for a program that does not exist.
 const EXIT_NOT_FOUND: u8 = 127;
-/// The exit code that shells use for a command that cannot be executed.
+/// The exit code that shells use for a program that cannot be executed.
 const EXIT_NOT_EXECUTABLE: u8 = 126;
 
-/// Shells report a command that a signal has killed with this number plus the signal number.
+/// Shells report a program that a signal has killed with this number plus the signal number.
 const EXIT_SIGNAL_BASE: i32 = 128;
 
-/// Runs a command until it exits, forwards signals to it, and returns its exit code as a shell would.
+/// Runs a program until it exits, forwards signals to it, and returns its exit code as a shell would.
 pub(super) async fn run(
-    command: &[OsString],
+    program: &[OsString],
     client_env: &ClientEnvironment,
     signals: &mut Signals,
 ) -> io::Result<ExitCode> {
-    let mut process = Command::new(&command[0]);
-    process.args(&command[1..]);
+    let mut process = Command::new(&program[0]);
+    process.args(&program[1..]);
     client_env.apply_to(&mut process);
 
     let mut child = match process.spawn() {
         Ok(child) => child,
         Err(error) => {
-            let name = command[0].to_string_lossy();
+            let name = program[0].to_string_lossy();
             let (code, reason) = match error.kind() {
                 io::ErrorKind::NotFound => (EXIT_NOT_FOUND, "command not found".to_owned()),
                 _ => (EXIT_NOT_EXECUTABLE, format!("cannot run the command: {error}")),
@@ -47,11 +47,11 @@ pub(super) async fn run(
         tokio::select! {
             status = child.wait() => return Ok(exit_code(status?)),
             signal = signals.next_signal() => {
-                // The terminal already sends Ctrl-C to the whole foreground process group, which includes the command.
+                // The terminal already sends Ctrl-C to the whole foreground process group, which includes the program.
                 if signal != Signal::INT || !is_in_foreground() {
                     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
                     if let Some(pid) = pid.and_then(Pid::from_raw) {
-                        // The command may have just exited.
+                        // The program may have just exited.
                         let _ = kill_process(pid, signal);
                     }
                 }
@@ -66,7 +66,7 @@ fn exit_code(status: ExitStatus) -> ExitCode {
     ExitCode::from(u8::try_from(code).unwrap_or(1))
 }
 
-/// Returns whether this process, and therefore the command, is in the terminal's foreground process group.
+/// Returns whether this process, and therefore the program, is in the terminal's foreground process group.
 fn is_in_foreground() -> bool {
     let terminal = std::fs::File::open("/dev/tty");
     terminal.is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
