@@ -21,8 +21,8 @@ fn module_of(file: &str) -> Option<Module> {
     let (package, path) = file.strip_prefix("crates/")?.split_once("/src/")?;
     let path = path.strip_suffix(".rs")?.trim_end_matches("/mod");
     let is_test = path.contains("tests") || path.ends_with("testing");
-    let parts = [package].into_iter().chain(path.split('/'));
-    (!is_test && !["lib", "main"].contains(&path)).then(|| parts.map(str::to_owned).collect())
+    let segments = [package].into_iter().chain(path.split('/'));
+    (!is_test && !["lib", "main"].contains(&path)).then(|| segments.map(str::to_owned).collect())
 }
 
 /// Splits source code into identifiers, `::` and single characters, without comments and the test module.

@@ -32,10 +32,10 @@ fn targets(page: &str) -> Vec<String> {
 /// Resolves the `..` components of a path. Panics if it leaves the repository.
 fn normalize(path: &Path) -> PathBuf {
     let mut normalized = PathBuf::new();
-    for part in path.components() {
-        match part {
+    for component in path.components() {
+        match component {
             Component::ParentDir => assert!(normalized.pop(), "{} is outside the repository", path.display()),
-            part => normalized.push(part),
+            component => normalized.push(component),
         }
     }
     normalized

@@ -27,7 +27,7 @@ pub struct Decision {
     pub role_from_url: bool,
     /// Why access was denied.
     pub denial: Option<Denial>,
-    /// The record as lines of text.
+    /// The decision as lines of text.
     pub summary: Vec<String>,
 }
 

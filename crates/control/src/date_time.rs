@@ -26,7 +26,7 @@ pub fn parse_date_time(text: &str) -> Option<UnixMillis> {
 /// Parses an offset from UTC without its sign: `01:30`, `1:30` or `0130`.
 fn parse_offset(text: &str) -> Option<Duration> {
     let (hours, minutes) = match text.split_once(':') {
-        Some(parts) => parts,
+        Some(pieces) => pieces,
         None if text.len() == "0000".len() => text.split_at_checked(2)?,
         None => return None,
     };

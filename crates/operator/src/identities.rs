@@ -219,11 +219,11 @@ impl IdentitiesFile {
     /// Returns where the file is. No link is followed, because a deployment may change its target.
     fn location(&self) -> IdentityFileLocation {
         let mut path = PathBuf::new();
-        for part in std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone()).components() {
-            if part == Component::ParentDir {
+        for component in std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone()).components() {
+            if component == Component::ParentDir {
                 path.pop();
             } else {
-                path.push(part);
+                path.push(component);
             }
         }
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();

@@ -143,5 +143,5 @@ fn path_in_selected_directory(path: &Path) -> Option<PathBuf> {
 
     let entrance = path.ancestors().find(|ancestor| ancestor.canonicalize().is_ok_and(|real| real == directory))?;
     let rest = path.strip_prefix(entrance).ok()?;
-    (!rest.components().any(|part| part == Component::ParentDir)).then(|| directory.join(rest))
+    (!rest.components().any(|component| component == Component::ParentDir)).then(|| directory.join(rest))
 }

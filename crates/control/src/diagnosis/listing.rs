@@ -234,15 +234,15 @@ fn describe_folded(calls: &[LoggedCall]) -> String {
     counts.sort_by_key(|(_, count)| Reverse(*count));
 
     let (named, others) = counts.split_at(counts.len().min(OPERATIONS_NAMED));
-    let mut parts = Vec::from_iter(named.iter().map(|(operation, count)| format!("{count} {operation}")));
+    let mut totals = Vec::from_iter(named.iter().map(|(operation, count)| format!("{count} {operation}")));
     if !others.is_empty() {
-        parts.push(format!("{} more", others.iter().map(|(_, count)| count).sum::<usize>()));
+        totals.push(format!("{} more", others.iter().map(|(_, count)| count).sum::<usize>()));
     }
     let failed = match calls.iter().filter(|call| has_failed(call)).count() {
         0 => String::new(),
         count => format!("; {count} failed"),
     };
-    format!("{:>3}  (until call {}: {}{failed})", calls[0].number, calls[calls.len() - 1].number, parts.join(", "))
+    format!("{:>3}  (until call {}: {}{failed})", calls[0].number, calls[calls.len() - 1].number, totals.join(", "))
 }
 
 fn short(mut text: String) -> String {

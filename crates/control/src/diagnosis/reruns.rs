@@ -287,8 +287,8 @@ impl<'e> Explainer<'e> {
 
         let index = cause.index;
         let client = RegionClient::of(&self.cluster, &cause.region);
-        let part = client.read(|node| async move { node.log_rows(index).await }).await.ok()?;
-        let row = part.rows.into_iter().find(|row| row.index == index)?;
+        let page = client.read(|node| async move { node.log_rows(index).await }).await.ok()?;
+        let row = page.rows.into_iter().find(|row| row.index == index)?;
         request_id_of(&HistoryEntry::from_row(&row.into()).ok()?)
     }
 }

@@ -84,13 +84,13 @@ pub(super) fn selected_files() -> [PathBuf; 2] {
 
 /// Replaces `$NAME` and `${NAME}` with the value of that variable, if it is set, as botocore does.
 fn expand_variables(path: &str) -> String {
-    let mut parts = path.split('$');
-    let mut expanded = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let name_end = part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len());
-        let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
-        let (name, rest) = braced.unwrap_or_else(|| part.split_at(name_end));
-        expanded += &std::env::var(name).map_or_else(|_| format!("${part}"), |value| value + rest);
+    let mut pieces = path.split('$');
+    let mut expanded = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let name_end = piece.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(piece.len());
+        let braced = piece.strip_prefix('{').and_then(|piece| piece.split_once('}'));
+        let (name, rest) = braced.unwrap_or_else(|| piece.split_at(name_end));
+        expanded += &std::env::var(name).map_or_else(|_| format!("${piece}"), |value| value + rest);
     }
     expanded
 }

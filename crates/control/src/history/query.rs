@@ -236,8 +236,8 @@ impl TryFrom<String> for Cursor {
 
     fn try_from(text: String) -> Result<Self, String> {
         let mut cursor = Self::default();
-        let read = text.split('_').try_for_each(|part| {
-            let mut fields = part.splitn(3, '.');
+        let read = text.split('_').try_for_each(|element| {
+            let mut fields = element.splitn(3, '.');
             let region: Region = fields.next()?.parse().ok()?;
             cursor.positions.insert(region.clone(), fields.next()?.parse().ok()?);
             if let Some(now_ms) = fields.next() {

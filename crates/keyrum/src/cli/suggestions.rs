@@ -101,13 +101,13 @@ fn split_value_tip(error: &clap::Error, root: &Command, words: &[&str]) -> Optio
         return None;
     };
     let rest = rest.iter().take_while(|word| !word.starts_with('-'));
-    let parts = Vec::from_iter([value].into_iter().chain(rest).copied());
+    let pieces = Vec::from_iter([value].into_iter().chain(rest).copied());
 
     let command = before.iter().fold(root, |command, word| command.find_subcommand(word).unwrap_or(command));
     if let Some(delimiter) = find_flag(command, flag).and_then(Arg::get_value_delimiter) {
-        return Some(format!("write the list without spaces: {flag} {}", parts.join(&delimiter.to_string())));
+        return Some(format!("write the list without spaces: {flag} {}", pieces.join(&delimiter.to_string())));
     }
-    let duration = parts.concat();
+    let duration = pieces.concat();
     humantime::parse_duration(&duration).ok()?;
     Some(format!("write the duration without spaces: {duration}"))
 }

@@ -37,9 +37,9 @@ const DISPOSABLE: &[&str] = &[
 pub(super) fn is_disposable(root: &Path, path: &Path) -> bool {
     let relative = path.strip_prefix(root).unwrap_or(path);
     let matches = |pattern: &&str| {
-        let parts = || pattern.split('/');
-        parts().count() == relative.iter().count()
-            && parts().zip(relative).all(|(part, name)| part == "*" || part == name)
+        let segments = || pattern.split('/');
+        segments().count() == relative.iter().count()
+            && segments().zip(relative).all(|(segment, name)| segment == "*" || segment == name)
     };
     DISPOSABLE.iter().any(matches) || is_temporary(relative)
 }

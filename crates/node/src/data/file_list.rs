@@ -45,9 +45,9 @@ impl FileList {
     pub(super) fn encode(&self) -> Zeroizing<Vec<u8>> {
         let headers = self.0.iter().map(|(path, bytes)| format!("{} {}\n", path.display(), bytes.len()));
         let headers: Vec<String> = headers.collect();
-        let parts = headers.iter().zip(&self.0).flat_map(|(header, (_, bytes))| [header.as_bytes(), bytes]);
+        let chunks = headers.iter().zip(&self.0).flat_map(|(header, (_, bytes))| [header.as_bytes(), bytes]);
         // Allocate once, so that no reallocation leaves a copy of a secret in memory.
-        Zeroizing::new(parts.collect::<Vec<&[u8]>>().concat())
+        Zeroizing::new(chunks.collect::<Vec<&[u8]>>().concat())
     }
 
     /// Decodes a list. Returns `None` if the encoding is corrupt, or a path leads out of the directory.
@@ -58,7 +58,7 @@ impl FileList {
             let (path, length) = std::str::from_utf8(&content[..header_end]).ok()?.rsplit_once(' ')?;
             let (bytes, rest) = content[header_end + 1..].split_at_checked(length.parse().ok()?)?;
             let path = PathBuf::from(path);
-            if !path.components().all(|part| matches!(part, Component::Normal(_))) {
+            if !path.components().all(|component| matches!(component, Component::Normal(_))) {
                 return None;
             }
             files.push((path, Zeroizing::new(bytes.to_vec())));

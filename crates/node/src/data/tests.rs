@@ -165,15 +165,15 @@ fn io_errors_include_advice() {
         let expected = format!("{name} is a file, not a directory: pass another data directory with --data");
         assert_eq!(message.to_string(), expected);
     }
-    for (kind, part) in [
+    for (kind, phrase) in [
         (io::ErrorKind::PermissionDenied, "give this user write permission"),
         (io::ErrorKind::ReadOnlyFilesystem, "give this user write permission"),
         (io::ErrorKind::StorageFull, "disk is full"),
         (io::ErrorKind::Other, "cannot be used"),
     ] {
         let message = io_at(&file)(kind.into()).to_string();
-        for part in [part, &name, "--data"] {
-            assert!(message.contains(part), "{message}");
+        for phrase in [phrase, &name, "--data"] {
+            assert!(message.contains(phrase), "{message}");
         }
     }
 }

@@ -25,10 +25,10 @@ pub struct SeedSource {
 impl SeedSource {
     /// Parses an argument. The name of an existing file is always a plain path, even if it contains `=`.
     pub fn parse(argument: OsString) -> Result<Self, String> {
-        let mut parts = argument.as_bytes().splitn(2, |byte| *byte == b'=');
-        let target = String::from_utf8_lossy(parts.next().unwrap_or_default());
+        let mut sides = argument.as_bytes().splitn(2, |byte| *byte == b'=');
+        let target = String::from_utf8_lossy(sides.next().unwrap_or_default());
         let is_plain = target.contains(['/', '.']) || Path::new(&argument).exists();
-        let path = match parts.next() {
+        let path = match sides.next() {
             Some(path) if !is_plain => path,
             _ => return Self::from(PathBuf::from(&argument)).require_path(),
         };

@@ -15,7 +15,7 @@ use toml::Spanned;
 /// The line for an error whose subject is not in the file.
 const FIRST_LINE: usize = 1;
 
-/// The lines of the parts of an identities file. A repeated part has its last line, because that is the duplicate.
+/// The lines of the items of an identities file. A repeated item has its last line, because that is the duplicate.
 #[derive(Default)]
 pub(super) struct LineIndex {
     /// The accounts whose IDs are invalid, by the ID as written.
@@ -144,7 +144,7 @@ impl LineIndex {
             return lines.name;
         };
 
-        // Only `problem` names the part. That text is stored, and in the state digest, so it never changes.
+        // Only `problem` names the item. That text is stored, and in the state digest, so it never changes.
         if let Some(line) = lines.of_policy(problem) {
             return *line;
         }

@@ -168,10 +168,10 @@ pub(super) async fn fetch_from_running_nodes(
 }
 
 /// Decrypts the wrapped keys in a node's response. Returns `None` if the response is invalid.
-fn unwrap_backup(parts: &[String], region: &Region, key: &RegionKey) -> Option<Backup> {
-    let parts = parts.iter();
-    let parts = parts.map(|part| Some(SealedMaterial(STANDARD.decode(part).ok()?.into())));
-    Backup::import_wrapped(region, key, &parts.collect::<Option<Vec<_>>>()?)
+fn unwrap_backup(chunks: &[String], region: &Region, key: &RegionKey) -> Option<Backup> {
+    let chunks = chunks.iter();
+    let chunks = chunks.map(|chunk| Some(SealedMaterial(STANDARD.decode(chunk).ok()?.into())));
+    Backup::import_wrapped(region, key, &chunks.collect::<Option<Vec<_>>>()?)
 }
 
 pub(super) fn describe_versions(versions: &BTreeSet<u32>) -> String {

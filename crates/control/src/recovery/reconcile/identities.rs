@@ -258,7 +258,7 @@ impl Reconciler {
 
         let mut stored = Vec::new();
         let mut revisions = Vec::new();
-        for (part, names) in names.chunks(MERGE_BATCH).enumerate() {
+        for (batch_number, names) in names.chunks(MERGE_BATCH).enumerate() {
             let export = RecoveryRequest::ExportIdentities(home.clone(), names.to_vec());
             let exported: Vec<(u64, Message)> = self.request(source, &export).await?;
             revisions.extend(exported.iter().filter_map(|(_, message)| match message {
@@ -267,7 +267,7 @@ impl Reconciler {
             }));
 
             let from = source.clone();
-            let is_first = part == 0;
+            let is_first = batch_number == 0;
             let request = if is_staged {
                 RecoveryRequest::StageIdentities { from, exported, is_first }
             } else {

@@ -67,32 +67,32 @@ pub(super) fn describe_coverage(coverage: &Coverage, is_diverged: bool) -> Strin
         return format!("the history is unavailable: {error}");
     }
 
-    let mut parts = Vec::new();
+    let mut clauses = Vec::new();
     if is_diverged {
-        parts.push("the history lacks the writes that the Region has lost".to_owned());
+        clauses.push("the history lacks the writes that the Region has lost".to_owned());
     } else if coverage.is_complete() && coverage.has_quorum {
-        parts.push("the history is complete".to_owned());
+        clauses.push("the history is complete".to_owned());
     }
     if coverage.begins > 1 {
-        parts.push(format!(
+        clauses.push(format!(
             "the history begins at log entry {}, and earlier entries are not available",
             coverage.begins
         ));
     }
     let gaps = coverage.gaps.iter();
-    parts.extend(gaps.map(|gap| format!("the history has a gap from log entry {} to {}", gap.from, gap.through)));
+    clauses.extend(gaps.map(|gap| format!("the history has a gap from log entry {} to {}", gap.from, gap.through)));
 
     match (coverage.unreachable.is_empty(), coverage.is_complete()) {
         (false, false) => {
-            parts.push(format!("nodes that do not respond may have more ({})", coverage.unreachable.join(", ")))
+            clauses.push(format!("nodes that do not respond may have more ({})", coverage.unreachable.join(", ")))
         }
-        (true, false) if !coverage.gaps.is_empty() => parts.push("no node has the missing entries".to_owned()),
+        (true, false) if !coverage.gaps.is_empty() => clauses.push("no node has the missing entries".to_owned()),
         _ => {}
     }
     if !coverage.has_quorum {
-        parts.push(format!("the Region has no quorum, so entries after {} may be missing", coverage.through));
+        clauses.push(format!("the Region has no quorum, so entries after {} may be missing", coverage.through));
     }
-    parts.join("; ")
+    clauses.join("; ")
 }
 
 /// Returns a field's name for display. Timestamps are printed as dates, so they lose the suffix `_ms`.

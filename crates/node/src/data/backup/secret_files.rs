@@ -42,8 +42,8 @@ pub struct WrappedFiles(Vec<Vec<u8>>);
 impl WrappedFiles {
     /// Returns the files that a node of `region` wrapped for `key`.
     pub fn open(self, region: &Region, key: &RegionKey) -> Option<FileList> {
-        let parts: Vec<_> = self.0.into_iter().map(|part| SealedMaterial(part.into())).collect();
-        FileList::decode(&unwrap_from_node(region, key, &parts)?)
+        let chunks: Vec<_> = self.0.into_iter().map(|chunk| SealedMaterial(chunk.into())).collect();
+        FileList::decode(&unwrap_from_node(region, key, &chunks)?)
     }
 }
 
@@ -101,11 +101,11 @@ impl DataDir {
             SecretFiles::Authority => self.authority_files()?,
         };
         let to = request.to.parse::<RegionPublicKey>().ok();
-        let parts = to.and_then(|to| wrap_for_operator(region, &files.encode(), &to, entropy).ok());
-        let parts = parts.ok_or_else(|| DataError::Backup {
+        let chunks = to.and_then(|to| wrap_for_operator(region, &files.encode(), &to, entropy).ok());
+        let chunks = chunks.ok_or_else(|| DataError::Backup {
             path: self.root.clone(),
             problem: "the request has no valid public key".to_owned(),
         })?;
-        Ok(WrappedFiles(parts.iter().map(|part| part.0.to_vec()).collect()))
+        Ok(WrappedFiles(chunks.iter().map(|chunk| chunk.0.to_vec()).collect()))
     }
 }
