@@ -13,7 +13,7 @@ use keyrum_consensus::{Group, ProposalResult, ReadMode};
 use keyrum_runtime::{Span, World};
 use keyrum_state::command::RecordStackResources;
 use keyrum_state::{
-    Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Refusal, StackResource, State, decide,
+    Caller, CallerDetails, Command, Enforcement, Event, Feature, Refusal, StackResource, State, decide,
 };
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{CodeProbe, LogIndex, Mechanism};
@@ -260,7 +260,7 @@ impl LogClient {
             caller.details = CallerDetails::default();
         }
         if self.enforcement == Enforcement::AllAccounts {
-            caller.conditions.insert(ENFORCE_IAM.to_owned(), Vec::new());
+            caller.enforce_iam();
         }
         caller
     }

@@ -16,8 +16,8 @@ use keyrum_authz::{Policy, PolicyKind};
 use keyrum_consensus::ReadMode;
 use keyrum_crypto::MaterialSecret;
 use keyrum_state::{
-    AutomaticRotation, Caller, Command, Feature, ImportTerms, Key, KeyRef, MaterialVersion, Refusal, SEED_FILE, Stacks,
-    State, apply_command, command,
+    AutomaticRotation, Caller, Command, Feature, ImportTerms, Key, KeyRef, MaterialVersion, Refusal, Stacks, State,
+    apply_command, command,
 };
 use keyrum_types::{
     AccountId, AliasName, KeyFamily, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region,
@@ -409,7 +409,9 @@ impl Service {
 
 /// Returns the root user of an account, marked as acting for a seed file.
 fn seed_caller(region: &Region, account: AccountId) -> Caller {
-    Caller { conditions: [(SEED_FILE.to_owned(), Vec::new())].into(), ..Caller::root(region, account) }
+    let mut caller = Caller::root(region, account);
+    caller.act_for_seed_file();
+    caller
 }
 
 /// Returns a function that attributes an error to the seed at `index`. An error that concerns no particular seed uses

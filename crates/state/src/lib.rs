@@ -54,8 +54,7 @@ pub use authorization::trace::{AuthorizationTrace, DeniedCheck};
 pub use clock::CLOCK_JUMP_MAX_MS;
 pub use command::{Command, DueRotation, Proposal, RequestId};
 pub use data::caller::{
-    AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_ACCOUNT, SOURCE_IDENTITY, TRANSITIVE_TAGS,
-    UNDECLARED_ROLE,
+    AuditDetails, Caller, CallerDetails, SOURCE_ACCOUNT, SOURCE_IDENTITY, TRANSITIVE_TAGS, UNDECLARED_ROLE,
 };
 pub use data::catch_up::IdentityBacklog;
 pub use data::channel::Channel;

@@ -21,7 +21,7 @@ use keyrum_server::sigv4::{AcceptedCredentials, CredentialError, SignatureClaim}
 use keyrum_server::sts::StsAction;
 use keyrum_server::{ApiAction, ApiError, ApiRequest, client_context, role_url};
 use keyrum_service::{AuditTrace, RequestContext, Retry};
-use keyrum_state::{Caller, SEED_FILE};
+use keyrum_state::Caller;
 use tokio::time::Instant;
 
 use super::LocalNodes;
@@ -197,7 +197,7 @@ impl LocalNodes {
 
         let may_skip_policies = self.settings.is_test_cluster && accepted == AcceptedCredentials::Any;
         if may_skip_policies && headers.contains_key(SKIP_POLICIES_HEADER) {
-            caller.conditions.insert(SEED_FILE.to_owned(), Vec::new());
+            caller.act_for_seed_file();
         }
 
         let context = RequestContext {

@@ -10,7 +10,7 @@ use keyrum_server::protocol::rpc::Protocol;
 use keyrum_server::protocol::validate;
 use keyrum_server::{ApiAction, ApiError, ApiRequest};
 use keyrum_service::{AuditTrace, RequestContext, is_issued_token};
-use keyrum_state::{Caller, SEED_FILE};
+use keyrum_state::Caller;
 use keyrum_types::{AccountId, AliasName, ManagedService, Operation, Region, account_id_of, key_arn};
 use serde_json::{Value, json};
 
@@ -131,7 +131,7 @@ impl LocalNodes {
         };
 
         let mut context = root_context(&chosen.region, account, request);
-        context.caller.conditions.insert(SEED_FILE.to_owned(), Vec::new());
+        context.caller.act_for_seed_file();
         let (operation, custom_tags) = (OperationModel::of(SEALING), false);
         let fields = validate::check_members(operation, request.members()?, request.protocol, custom_tags)?;
         chosen.node.call(operation, &context, fields).await

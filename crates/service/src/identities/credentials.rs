@@ -9,7 +9,7 @@ use std::sync::Arc;
 use keyrum_crypto::{SessionTokenKey, session_key_version};
 use keyrum_state::{
     AccessKey, AccessKeyOwner, AuditDetails, Caller, CallerDetails, ClaimedName, Identity, IdentityName, NoFallback,
-    SOURCE_IDENTITY, SessionKey, StoredPolicy, TRANSITIVE_TAGS, User, access_key_secret_name, session_key_secret_name,
+    SOURCE_IDENTITY, SessionKey, StoredPolicy, User, access_key_secret_name, session_key_secret_name,
 };
 use keyrum_types::{AccountId, Region, UnixMillis};
 use zeroize::Zeroizing;
@@ -244,14 +244,11 @@ pub(super) fn caller_of_role(session: &Session, arn: String, role_arn: String, u
     let options = &session.options;
     let tags = options.tags.iter().map(|(name, value)| (name, value));
     caller.conditions = tag_conditions(tags.clone());
-    let transitive = tags.filter(|(name, _)| options.transitive_keys.contains(name));
-    let transitive = transitive.flat_map(|(name, value)| [name.clone(), value.clone()]);
-    for (key, values) in
-        [(TRANSITIVE_TAGS, transitive.collect()), (SOURCE_IDENTITY, Vec::from_iter(options.source_identity.clone()))]
-    {
-        if !values.is_empty() {
-            caller.conditions.insert(key.to_owned(), values);
-        }
+    for (name, value) in tags.filter(|(name, _)| options.transitive_keys.contains(name)) {
+        caller.add_transitive_tag(name, value);
+    }
+    if let Some(source_identity) = &options.source_identity {
+        caller.conditions.insert(SOURCE_IDENTITY.to_owned(), vec![source_identity.clone()]);
     }
     caller.details.audit = Some(Box::new(AuditDetails {
         session_role: role_arn,

@@ -9,7 +9,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_crypto::hash_parts;
-use keyrum_state::{Caller, Feature, UNDECLARED_ROLE};
+use keyrum_state::{Caller, Feature};
 use keyrum_types::{UnixMillis, partition_of};
 use zeroize::Zeroizing;
 
@@ -76,7 +76,7 @@ pub(crate) fn caller(reads: &mut IdentityReads<'_>, session: &Session) -> Option
     let (account, name) = (session.account, role_arn.rsplit('/').next()?);
     let arn = format!("arn:{partition}:sts::{account}:assumed-role/{name}/{session_name}");
     let mut caller = caller_of_role(session, arn, role_arn.clone(), format!("{id}:{session_name}"));
-    caller.conditions.insert(UNDECLARED_ROLE.to_owned(), vec![role_arn.clone()]);
+    caller.set_undeclared_role(role_arn.clone());
     Some(with_session(reads, caller, session))
 }
 

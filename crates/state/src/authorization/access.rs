@@ -24,9 +24,7 @@ use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
 use crate::authorization::condition_keys::{ConditionSources, RequestConditions};
 use crate::authorization::grant_lookup::strongest_grant;
 use crate::authorization::trace;
-use crate::{
-    Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, SEED_FILE, State, legacy,
-};
+use crate::{Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, State, legacy};
 
 /// The service principal and the name of the service-linked role with which KMS synchronizes multi-Region keys.
 const MULTI_REGION_SERVICE: &str = "mrk.kms.amazonaws.com";
@@ -239,7 +237,7 @@ impl<'a> AccessCheck<'a> {
         };
 
         // The principal that deploys a seed file is unknown, so it is assumed to have permission for the file's keys.
-        let is_deployer = caller.conditions.contains_key(SEED_FILE)
+        let is_deployer = caller.acts_for_seed_file()
             && (self.state.has(Feature::SeededSettings) || self.state.stacks().get(&arn).is_some());
         let policy = match key.policy.as_ref().filter(|_| !is_deployer) {
             None => KeyPolicy::Default,

@@ -21,7 +21,7 @@ use keyrum_authz::{AppliedControlPolicy, ControlKind, NamedPrincipal, PolicyKind
 use keyrum_types::{AccountId, resource_of};
 
 use crate::Feature;
-use crate::data::caller::{Caller, SEED_FILE};
+use crate::data::caller::Caller;
 use crate::data::identity::Role;
 use crate::data::key::Key;
 use crate::data::organization::Organization;
@@ -35,7 +35,7 @@ impl State {
     /// session.
     pub(crate) fn organization_over(&self, caller: &Caller, role: Option<&Role>) -> Option<&Organization> {
         let organization = self.organization()?;
-        if caller.conditions.contains_key(SEED_FILE) || self.is_service_linked(caller, role) {
+        if caller.acts_for_seed_file() || self.is_service_linked(caller, role) {
             return None;
         }
         Some(organization)

@@ -7,14 +7,14 @@
 //!
 //! An account is *enforced* if it is declared, or if the node runs with `--enforce-iam`. That switch is a setting of the
 //! node and not part of the state, so a reset, a restore or a new Region cannot lose it. Each command carries it in its
-//! caller, as [`ENFORCE_IAM`].
+//! caller: see [`Caller::enforce_iam`].
 //!
 //! A role's session needs more: see [`State::session_fallback`].
 
 use keyrum_types::{AccountId, ArnParts};
 
 use crate::Feature;
-use crate::data::caller::{Caller, ENFORCE_IAM, SEED_FILE};
+use crate::data::caller::Caller;
 use crate::data::identity::IdentityName;
 use crate::state::State;
 
@@ -134,9 +134,9 @@ impl State {
 
     /// Returns the enforcement that applies to a caller's command.
     pub(crate) fn enforcement_for(&self, caller: &Caller) -> Enforcement {
-        if caller.conditions.contains_key(SEED_FILE) {
+        if caller.acts_for_seed_file() {
             Enforcement::SeedFile
-        } else if self.has(Feature::Enforcement) && caller.conditions.contains_key(ENFORCE_IAM) {
+        } else if self.has(Feature::Enforcement) && caller.is_iam_enforced() {
             Enforcement::AllAccounts
         } else {
             Enforcement::DeclaredAccounts

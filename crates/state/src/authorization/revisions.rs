@@ -16,14 +16,11 @@ use crate::data::identity::IdentityName;
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// The entry of [`Caller::conditions`] that holds the revisions.
-pub(crate) const REVISIONS: &str = "keyrum:revisions";
-
 impl Caller {
     /// Makes this caller's command depend on these revisions, from `Feature::CallerRevisions` on.
     pub fn require_revisions(&mut self, revisions: &[(IdentityName, u64)]) {
         if !revisions.is_empty() {
-            self.conditions.insert(REVISIONS.to_owned(), revisions.iter().map(encode).collect());
+            self.set_encoded_revisions(revisions.iter().map(encode).collect());
         }
     }
 }
@@ -37,7 +34,7 @@ impl State {
 
     /// Checks the revisions that a command's caller requires.
     pub(crate) fn check_revisions_of(&self, caller: &Caller) -> Result<(), Refusal> {
-        for text in caller.conditions.get(REVISIONS).into_iter().flatten() {
+        for text in caller.encoded_revisions() {
             let (name, revision) = decode(text).ok_or(Refusal::CredentialsInvalid)?;
             self.check_revision(&name, revision)?;
         }

@@ -11,17 +11,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::identity::IdentityName;
 
-/// The entry of [`Caller::conditions`] that marks a session of an undeclared role. Its value is the role's ARN.
+// A caller's stored form has no fields for the following facts, so they travel in its conditions, under names that no
+// condition key of AWS has. Only the accessors below read or write them. The first two names are public, because a
+// question of `keyrum policy explain` spells them.
+
+/// The name under which [`Caller::undeclared_role`] is stored.
 pub const UNDECLARED_ROLE: &str = "keyrum:undeclaredrole";
-
-/// The entry of [`Caller::conditions`] that marks a command which a seed file causes. It has no values.
-pub const SEED_FILE: &str = "keyrum:seedfile";
-
-/// The entry of [`Caller::conditions`] that marks a command from a node with `--enforce-iam`. It has no values.
-pub const ENFORCE_IAM: &str = "keyrum:enforceiam";
-
-/// The entry of [`Caller::conditions`] that holds a role session's transitive tags, as alternating keys and values.
+/// The name under which [`Caller::transitive_tags`] are stored, as alternating keys and values.
 pub const TRANSITIVE_TAGS: &str = "keyrum:transitivetags";
+const SEED_FILE: &str = "keyrum:seedfile";
+const ENFORCE_IAM: &str = "keyrum:enforceiam";
+const REVISIONS: &str = "keyrum:revisions";
+const UNIQUE_ID: &str = "keyrum:uniqueid";
+const SESSION_POLICIES: &str = "keyrum:sessionpolicies";
 
 /// The condition key of a role session's source identity.
 pub const SOURCE_IDENTITY: &str = "aws:sourceidentity";
@@ -92,6 +94,81 @@ impl Caller {
     /// Returns the role's ARN if this is a session of an undeclared role.
     pub fn undeclared_role(&self) -> Option<&str> {
         Some(self.conditions.get(UNDECLARED_ROLE)?.first()?)
+    }
+
+    /// Makes this a session of the undeclared role with this ARN.
+    pub fn set_undeclared_role(&mut self, arn: String) {
+        self.conditions.insert(UNDECLARED_ROLE.to_owned(), vec![arn]);
+    }
+
+    /// Returns the key and the value of each tag that this role session passes on to the sessions that it starts.
+    pub fn transitive_tags(&self) -> &[[String; 2]] {
+        match self.conditions.get(TRANSITIVE_TAGS) {
+            Some(values) => values.as_chunks().0,
+            None => &[],
+        }
+    }
+
+    /// Adds one of the [transitive tags](Self::transitive_tags).
+    pub fn add_transitive_tag(&mut self, key: &str, value: &str) {
+        self.conditions.entry(TRANSITIVE_TAGS.to_owned()).or_default().extend([key.to_owned(), value.to_owned()]);
+    }
+
+    /// Returns whether the caller acts for a seed file. Key policies and control policies then need not allow it.
+    pub fn acts_for_seed_file(&self) -> bool {
+        self.conditions.contains_key(SEED_FILE)
+    }
+
+    /// Makes the caller [act for a seed file](Self::acts_for_seed_file). Because that skips policies, a client must
+    /// never be able to cause it outside a test cluster.
+    pub fn act_for_seed_file(&mut self) {
+        self.conditions.insert(SEED_FILE.to_owned(), Vec::new());
+    }
+
+    /// Returns whether the caller's command comes from a node with `--enforce-iam`.
+    pub(crate) fn is_iam_enforced(&self) -> bool {
+        self.conditions.contains_key(ENFORCE_IAM)
+    }
+
+    /// Marks the caller's command as coming from a node with `--enforce-iam`.
+    pub fn enforce_iam(&mut self) {
+        self.conditions.insert(ENFORCE_IAM.to_owned(), Vec::new());
+    }
+
+    /// Returns the revisions on which the caller's command depends, as `authorization::revisions` encodes them.
+    pub(crate) fn encoded_revisions(&self) -> &[String] {
+        self.conditions.get(REVISIONS).map_or_default(Vec::as_slice)
+    }
+
+    /// Replaces the [revisions](Self::encoded_revisions).
+    pub(crate) fn set_encoded_revisions(&mut self, revisions: Vec<String>) {
+        self.conditions.insert(REVISIONS.to_owned(), revisions);
+    }
+
+    /// Makes the caller's command depend on no revision.
+    pub(crate) fn remove_revisions(&mut self) {
+        self.conditions.remove(REVISIONS);
+    }
+
+    /// Makes the caller carry the unique ID and the session policies of `details` in a message between Regions, which
+    /// has no [`CallerDetails`].
+    pub(crate) fn carry_details(&mut self, details: &CallerDetails) {
+        if !details.unique_id.is_empty() {
+            self.conditions.insert(UNIQUE_ID.to_owned(), vec![details.unique_id.clone()]);
+        }
+        if !details.session_policies.is_empty() {
+            self.conditions.insert(SESSION_POLICIES.to_owned(), details.session_policies.clone());
+        }
+    }
+
+    /// Returns the details that the caller [carries](Self::carry_details).
+    pub(crate) fn carried_details(&self) -> CallerDetails {
+        let unique_id = self.conditions.get(UNIQUE_ID).and_then(|values| values.first());
+        CallerDetails {
+            unique_id: unique_id.cloned().unwrap_or_default(),
+            session_policies: self.conditions.get(SESSION_POLICIES).cloned().unwrap_or_default(),
+            ..CallerDetails::default()
+        }
     }
 }
 

@@ -6,40 +6,29 @@
 use keyrum_types::UnixMillis;
 
 use crate::Feature;
-use crate::authorization::revisions::REVISIONS;
 use crate::data::caller::{Caller, CallerDetails};
 use crate::state::State;
 
 /// The condition keys whose value is the current time.
 const TIME_CONDITION_KEYS: [&str; 2] = ["aws:currenttime", "aws:epochtime"];
 
-/// The entries of [`Caller::conditions`] that carry a caller's unique ID and session policies in a message. No real
-/// condition key has these names.
-const UNIQUE_ID: &str = "keyrum:uniqueid";
-
-const SESSION_POLICIES: &str = "keyrum:sessionpolicies";
-
 impl Caller {
     /// Returns the caller in the form that a message carries. Messages do not include [`CallerDetails`], so the details
     /// that authorization needs are copied into the conditions.
     pub(crate) fn to_message_form(&self, state: &State) -> Self {
         let details = &self.details;
-        let mut conditions = self.conditions.clone();
-        // This Region has checked them. Below the level, older nodes copy them into the message, so all nodes must.
+        let mut sent = Self { details: CallerDetails::default(), ..self.clone() };
+        sent.carry_details(details);
+        // This Region has checked the revisions. Below the level, older nodes copy them into the message, so all nodes
+        // must.
         if state.has(Feature::CallerRevisions) {
-            conditions.remove(REVISIONS);
+            sent.remove_revisions();
         }
 
         let mut add = |name: &str, values: Vec<String>| {
-            conditions.insert(name.to_owned(), values);
+            sent.conditions.insert(name.to_owned(), values);
         };
 
-        if !details.unique_id.is_empty() {
-            add(UNIQUE_ID, vec![details.unique_id.clone()]);
-        }
-        if !details.session_policies.is_empty() {
-            add(SESSION_POLICIES, details.session_policies.clone());
-        }
         if let Some(ip) = details.source_ip {
             add("aws:sourceip", vec![ip.to_string()]);
         }
@@ -53,7 +42,7 @@ impl Caller {
             add("aws:securetransport", vec![details.secure.to_string()]);
         }
 
-        Self { conditions, details: CallerDetails::default(), ..self.clone() }
+        sent
     }
 
     /// Reverses [`to_message_form`](Self::to_message_form) for a message that is applied at the time `at`.
@@ -69,15 +58,6 @@ impl Caller {
                 conditions.insert(name.to_owned(), vec![seconds.clone()]);
             }
         }
-        let first = |name: &str| self.conditions.get(name).and_then(|values| values.first());
-        Self {
-            details: CallerDetails {
-                unique_id: first(UNIQUE_ID).cloned().unwrap_or_default(),
-                session_policies: self.conditions.get(SESSION_POLICIES).cloned().unwrap_or_default(),
-                ..CallerDetails::default()
-            },
-            conditions,
-            ..self.clone()
-        }
+        Self { details: self.carried_details(), conditions, ..self.clone() }
     }
 }

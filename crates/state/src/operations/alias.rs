@@ -8,7 +8,7 @@ use keyrum_types::{AccountId, AliasName, KeySpec};
 use crate::authorization::access::{Call, PermittedAlias};
 use crate::data::row::{Row, RowName};
 use crate::operations::key_state;
-use crate::{Alias, Event, Feature, Key, KeyRef, Outcome, Refusal, SEED_FILE, State};
+use crate::{Alias, Event, Feature, Key, KeyRef, Outcome, Refusal, State};
 
 /// The maximum number of aliases of a key. Source: AWS KMS Developer Guide, "Resource quotas".
 pub const ALIASES_PER_KEY_MAX: u32 = 50;
@@ -55,7 +55,7 @@ fn permit_customer_alias<'c>(call: &Call<'_>, name: &'c AliasName) -> Result<Per
     let alias = call.permit_alias(name)?;
     let is_new_lookalike = name.resembles_aws_reserved()
         && call.state.has(Feature::ReservedAliasesIgnoreCase)
-        && !call.caller.conditions.contains_key(SEED_FILE)
+        && !call.caller.acts_for_seed_file()
         && call.existing_alias(name).is_err();
     if name.is_aws_reserved() || is_new_lookalike {
         return Err(Refusal::ReservedAlias { alias: name.clone() });

@@ -18,7 +18,7 @@ use crate::authorization::condition_keys::{NoConditions, RetireGrantConditions};
 use crate::authorization::grant_lookup::matching_grants;
 use crate::data::grant::{Grant, GrantPrincipal, GrantTerms};
 use crate::data::row::{Row, RowName};
-use crate::{Event, Feature, Key, KeyRef, Outcome, Refusal, SEED_FILE, State, legacy};
+use crate::{Event, Feature, Key, KeyRef, Outcome, Refusal, State, legacy};
 
 /// The maximum number of grants on a key. Source: AWS KMS Developer Guide, "Resource quotas".
 pub const GRANTS_PER_KEY_MAX: u32 = 50_000;
@@ -139,7 +139,7 @@ pub(crate) fn create(call: &Call<'_>, key: KeyRef, id: GrantId, terms: &GrantTer
     // Two levels store the regional name of a service, except for the grants of a seed file.
     let needs_region = state.has(Feature::RequestedServiceNames)
         && !state.has(Feature::StoredServiceNames)
-        && !call.caller.conditions.contains_key(SEED_FILE);
+        && !call.caller.acts_for_seed_file();
     let terms = if needs_region { &terms.in_region(state.region()) } else { terms };
     if state.identical_grant(key, issuer, terms).is_some() {
         return Ok(vec![]);

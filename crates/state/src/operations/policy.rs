@@ -8,7 +8,7 @@ use keyrum_authz::{
 };
 
 use crate::authorization::access::{Call, KeyInRegion};
-use crate::{Enforcement, Event, Feature, KeyRef, Outcome, Refusal, SEED_FILE, State, StoredPolicy};
+use crate::{Enforcement, Event, Feature, KeyRef, Outcome, Refusal, State, StoredPolicy};
 
 /// The maximum size of a key policy, as [`key_policy_size`] counts it. The API's parameter validation allows 131,072
 /// characters.
@@ -37,7 +37,7 @@ pub(crate) fn accept(
             return Err(Refusal::MisspelledPolicyPrincipal { arn: arn.clone(), role: role.name.clone() });
         }
     }
-    if state.has(Feature::StrictKeyPolicies) && !caller.conditions.contains_key(SEED_FILE) {
+    if state.has(Feature::StrictKeyPolicies) && !caller.acts_for_seed_file() {
         policy.check_strictly().map_err(Refusal::MalformedPolicy)?;
         if state.has(Feature::ExactPolicySpelling) {
             policy.check_operator_case().map_err(Refusal::MalformedPolicy)?;

@@ -6,8 +6,7 @@ use std::assert_matches;
 use keyrum_authz::{ControlKind, DeniedReason};
 use keyrum_state::codec::{decode_events, encode_events};
 use keyrum_state::{
-    Caller, ControlPolicy, Event, Identity, IdentityRow, KeyRef, NoConditions, Refusal, SEED_FILE, State,
-    UNDECLARED_ROLE, permit_key,
+    Caller, ControlPolicy, Event, Identity, IdentityRow, KeyRef, NoConditions, Refusal, State, permit_key,
 };
 
 use crate::script::identities::{control_policy, parse_identity};
@@ -61,7 +60,8 @@ fn only_seed_files_and_service_linked_roles_are_exempt_from_both_kinds() {
             session.details.unique_id = format!("{}:s", role.id);
             assert_eq!(denial(&state, &session, 1).is_none(), is_exempt, "{organization}: {name}");
         }
-        let seed = Caller { conditions: [(SEED_FILE.to_owned(), Vec::new())].into(), ..caller(1) };
+        let mut seed = caller(1);
+        seed.act_for_seed_file();
         assert_eq!(denial(&state, &seed, 1), None);
     }
 }
@@ -74,7 +74,7 @@ fn the_path_alone_shows_a_service_linked_role() {
     for (path, is_exempt) in [("/aws-service-role/a/", true), ("/a/aws-service-role/", false)] {
         let mut session = Caller { arn: format!("arn:aws:sts::{}:assumed-role/r/s", account(1)), ..caller(1) };
         let arn = format!("arn:aws:iam::{}:role{path}r", account(1));
-        session.conditions.insert(UNDECLARED_ROLE.to_owned(), vec![arn]);
+        session.set_undeclared_role(arn);
         assert_eq!(denial(&state, &session, 1).is_none(), is_exempt, "{path}");
     }
 }

@@ -3,7 +3,7 @@
 //! Source: AWS STS API Reference, AssumeRole; IAM User Guide, "Pass session tags in AWS STS".
 
 use keyrum_authz::{Policy, PolicyKind};
-use keyrum_state::{Caller, State, TRANSITIVE_TAGS};
+use keyrum_state::{Caller, State};
 use keyrum_types::{AccountId, account_of};
 
 use super::{AssumeRoleInput, StsError, check_length, check_name_characters, constraint_violation};
@@ -56,8 +56,7 @@ pub(super) fn inherit(options: &mut SessionOptions, caller: &Caller) -> Result<(
         let message = "The source identity is already set for this assume role session";
         return Err(StsError::Validation(message.to_owned()));
     }
-    let inherited = caller.conditions.get(TRANSITIVE_TAGS);
-    for [key, value] in inherited.into_iter().flat_map(|tags| tags.as_chunks().0) {
+    for [key, value] in caller.transitive_tags() {
         if find_tag(&options.tags, key).is_some() {
             return Err(StsError::InvalidParameter(
                 "One of the specified transitive tag keys can't be set because it conflicts with a transitive tag key \
