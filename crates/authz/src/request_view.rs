@@ -85,8 +85,10 @@ impl<'q> RequestView<'q> {
             "aws:principalaccount" | "kms:calleraccount" => one(Cow::Owned(requester.account.to_string())),
             "aws:userid" => one(Cow::Borrowed(requester.unique_id)),
             "aws:username" => {
-                let is_user = requester.kind == PrincipalKind::User;
-                let name = is_user.then(|| requester.arn.rsplit('/').next()).flatten()?;
+                if requester.kind != PrincipalKind::User {
+                    return None;
+                }
+                let name = requester.arn.rsplit('/').next()?;
                 one(Cow::Borrowed(name))
             }
             "aws:principaltype" => one(Cow::Borrowed(match requester.kind {

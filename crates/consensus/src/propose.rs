@@ -192,7 +192,9 @@ impl Group {
             tokio::time::sleep_until(retry_at).await;
         };
 
-        if let Some(held) = self.held_time(confirmed).filter(|_| !accepted_by_operator) {
+        if let Some(held) = self.held_time(confirmed)
+            && !accepted_by_operator
+        {
             return Ok(held);
         }
 

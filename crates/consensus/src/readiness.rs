@@ -135,10 +135,14 @@ impl Group {
         let contact_failure = monitor.contact.borrow().clone().err();
         let has_quorum = contact_failure.as_ref().is_none_or(|why| why.cause != Cause::Quorum);
         // A hung disk also keeps a node from following a new leader. Only a leader reports a lost quorum first.
-        if let Some(hung) = hung_disk_reason(inner).filter(|_| has_quorum || !self.is_leader()) {
+        if let Some(hung) = hung_disk_reason(inner)
+            && (has_quorum || !self.is_leader())
+        {
             return Some(hung);
         }
-        if let Some(full) = monitor.free_space_reason().filter(|_| has_quorum) {
+        if let Some(full) = monitor.free_space_reason()
+            && has_quorum
+        {
             return Some(full);
         }
 

@@ -99,8 +99,11 @@ impl ImportKeyPair {
     /// `valid_until`.
     pub fn from_token(keyring: &DomainKeyring, name: KeyName, token: &[u8]) -> Option<Self> {
         let (header, sealed) = token.split_at_checked(SECRET_AT)?;
+        if header[0] != FORMAT {
+            return None;
+        }
         let version = header[VERSION_AT..SALT_AT].try_into().map(u32::from_be_bytes);
-        let domain_secret = keyring.version(version.ok()?).filter(|_| header[0] == FORMAT)?;
+        let domain_secret = keyring.version(version.ok()?)?;
         let key = token_key(&domain_secret, header);
         let nonce = gcm_nonce(&header[NONCE_AT..]);
         let aad = associated_data(header, name);

@@ -66,7 +66,7 @@ impl Span {
 
     /// Returns a handle on another node's span, so that this node can record children of it.
     pub fn from_peer(traceparent: &str) -> Self {
-        let remote_context = are_enabled().then(|| parse_traceparent(traceparent)).flatten();
+        let remote_context = if are_enabled() { parse_traceparent(traceparent) } else { None };
         Self(remote_context.map(|remote_context| Context::new().with_remote_span_context(remote_context)))
     }
 

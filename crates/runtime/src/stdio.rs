@@ -57,7 +57,10 @@ impl Write for StdStream {
             return Ok(message.len());
         };
 
-        let queue = queues.stdout.as_ref().filter(|_| *self == Self::Out).unwrap_or(&queues.stderr);
+        let queue = match &queues.stdout {
+            Some(stdout) if *self == Self::Out => stdout,
+            _ => &queues.stderr,
+        };
         queue.push(message, Priority::High);
         Blocking::Threads.in_place(flush);
         Ok(message.len())

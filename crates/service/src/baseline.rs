@@ -223,8 +223,9 @@ impl Baseline {
 
     /// Returns the edits of a resource.
     pub fn edits(&self, resource: &str) -> Edits {
-        let Some(earlier) = self.earlier.get(resource).filter(|_| !self.postponed.contains(resource)) else {
-            return Edits::unknown(self.scope);
+        let earlier = match self.earlier.get(resource) {
+            Some(earlier) if !self.postponed.contains(resource) => earlier,
+            _ => return Edits::unknown(self.scope),
         };
         let none = Digests::new();
         let defined = self.defined.get(resource).map_or(&none, |definition| &definition.digests);

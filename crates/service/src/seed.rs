@@ -124,10 +124,12 @@ fn try_seeds(state: &State, seeds: &[&KeySeed], now: UnixMillis) -> Result<(), S
         if is_absent {
             // The trial never reads the material, so use empty bytes, and a placeholder ID for material that would be
             // generated.
-            let given = seed.materials.iter().map(|secret| secret.id(seed.key.id));
-            let ids = given.chain(seed.needs_generated_material().then_some(MaterialId([0; 32])));
+            let mut ids = Vec::from_iter(seed.materials.iter().map(|secret| secret.id(seed.key.id)));
+            if seed.needs_generated_material() {
+                ids.push(MaterialId([0; 32]));
+            }
             let material = |id| MaterialVersion { id, sealed: SealedMaterial(Arc::default()) };
-            let command = seed.command(state.region(), ids.map(material).collect(), region_time);
+            let command = seed.command(state.region(), ids.into_iter().map(material).collect(), region_time);
             apply_command(&mut state, None, now, &command).map_err(rejected_at(index))?;
         }
 
@@ -152,8 +154,10 @@ fn try_seeds(state: &State, seeds: &[&KeySeed], now: UnixMillis) -> Result<(), S
                 tags: settings.initial_tags(),
             })
         };
-        let replicas = seed.missing_replicas(&state).into_iter();
-        let replicas = replicas.filter(|_| !is_mock_replica).map(replicate);
+        if is_mock_replica {
+            continue;
+        }
+        let replicas = seed.missing_replicas(&state).into_iter().map(replicate);
         for command in replicas.collect::<Vec<_>>() {
             apply_command(&mut state, Some(&root), now, &command).map_err(rejected_at(index))?;
         }
@@ -423,7 +427,10 @@ fn seed_error(index: usize) -> impl FnOnce(ServiceError) -> SeedError {
 /// Describes how an existing key conflicts with its seed. Returns `None` if the key matches or is absent.
 fn describe_conflict(state: &State, seed: &KeySeed) -> Option<String> {
     let (id, region) = (seed.key.id, state.region());
-    let existing = state.key(seed.key).filter(|_| !seed.is_assumed)?;
+    if seed.is_assumed {
+        return None;
+    }
+    let existing = state.key(seed.key)?;
     let difference = describe_difference(existing, seed)?;
     Some(format!("key {id} already exists in {region}, and {difference}"))
 }

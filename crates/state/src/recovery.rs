@@ -76,9 +76,10 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
         RecoveryStep::MergeStagedIdentities { from, checksum } => identity::merge_staged(state, from, *checksum)?,
         RecoveryStep::CompleteUpgrade(level) => {
             let is_complete = state.upgraded_from().is_some() && *level >= state.feature_level();
-            Vec::from_iter(is_complete.then_some(Event::UpgradeCompleted))
+            if is_complete { vec![Event::UpgradeCompleted] } else { Vec::new() }
         }
-        RecoveryStep::CompleteJoin => Vec::from_iter(state.is_new_region().then_some(Event::JoinCompleted)),
+        RecoveryStep::CompleteJoin if state.is_new_region() => vec![Event::JoinCompleted],
+        RecoveryStep::CompleteJoin => Vec::new(),
         RecoveryStep::Families(steps) => {
             let steps = steps.iter().take(FAMILY_STEPS_MAX);
             steps.flat_map(|(key, step)| multi_region::decide_family_step(state, *key, step, at)).collect()
@@ -90,7 +91,7 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
 fn record_log_loss(state: &State, others: &BTreeSet<Region>) -> Vec<Event> {
     let others = others.iter().filter(|other| *other != state.region() && !state.is_removed(other));
     let others: Vec<Region> = others.cloned().collect();
-    Vec::from_iter((!others.is_empty()).then_some(Event::LogLossRecorded { others }))
+    if others.is_empty() { Vec::new() } else { vec![Event::LogLossRecorded { others }] }
 }
 
 /// Applies a recovery event to the state.
@@ -115,7 +116,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             }
 
             // Only the home Region has subscribers, the Regions to which it sends updates.
-            let subscribers = others.iter().filter(|_| home == state.region()).cloned().collect();
+            let subscribers = if home == state.region() { others.iter().cloned().collect() } else { BTreeSet::new() };
             let revision = state.identity_replication().map_or(0, |replication| replication.revision);
             state.put(Row::IdentityReplication(IdentityReplicationState { home: home.clone(), revision, subscribers }));
 

@@ -249,11 +249,10 @@ impl Index {
     ) -> Result<(SearchPlan, Option<IndexRange>), IndexError> {
         shared.budget.refresh(None);
         let has_space = shared.budget.spare_bytes() >= SPARE_BYTES_MIN;
-        let directory = self
-            .directory
-            .as_ref()
-            .filter(|_| has_space && self.failures.load(Ordering::Relaxed) < FAILURES_MAX)
-            .ok_or(IndexError::Unavailable)?;
+        if !has_space || self.failures.load(Ordering::Relaxed) >= FAILURES_MAX {
+            return Err(IndexError::Unavailable);
+        }
+        let directory = self.directory.as_ref().ok_or(IndexError::Unavailable)?;
         // Open the index. Start an empty one if its files were modified, or most of its rows are below `floor` and so
         // have been trimmed.
         let floor = lock(&shared.history).coverage.floor();
@@ -270,7 +269,7 @@ impl Index {
         // the index.
         let unindexed = covered.without(&index.manifest.indexed);
         let is_worthwhile = unindexed.count() >= WINDOW_ROWS || index.manifest.indexed.count() == 0;
-        if let Some(range) = unindexed.first().filter(|_| is_worthwhile) {
+        if is_worthwhile && let Some(range) = unindexed.first() {
             extend(index, shared, schema, range)?;
             self.bytes.store(files::size(directory), Ordering::Relaxed);
         }

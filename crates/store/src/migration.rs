@@ -279,7 +279,10 @@ fn parse_old_journal_frame(bytes: &[u8], mark_sequence: u64) -> Option<(u64, &[u
     let rest = &mut Cursor(bytes);
     let (crc, length) = (rest.u32()?, usize::try_from(rest.u32()?).ok()?);
     let (sequence, number) = (rest.u64()?, rest.u64()?);
-    let body = rest.take(length).filter(|_| sequence == mark_sequence)?;
+    if sequence != mark_sequence {
+        return None;
+    }
+    let body = rest.take(length)?;
     let checked = &bytes[4..JOURNAL_HEADER_BYTES + length];
     (crc == crc32c::crc32c(checked)).then_some((number, body))
 }
@@ -352,8 +355,8 @@ impl OldDatabase {
                 named_values.insert(String::from_utf8_lossy(name).into_owned(), body.to_vec());
                 return Ok(());
             }
-            rare = RareMetadata::read(&mut Cursor(body)).filter(|_| key == b"nrare");
-            if rare.is_none() {
+            rare = RareMetadata::read(&mut Cursor(body));
+            if key != b"nrare" || rare.is_none() {
                 return Err(self.corrupt(row, UNREADABLE));
             }
             Ok(())

@@ -29,6 +29,6 @@ impl FromStr for Fingerprint {
         let number = u64::from_str_radix(text, 16).map_err(|_| InvalidFingerprint)?;
         let fingerprint = Self(number.to_be_bytes());
         // Accept only the canonical form: no sign, no upper-case digits, and no omitted leading zeros.
-        (fingerprint.to_string() == text).then_some(fingerprint).ok_or(InvalidFingerprint)
+        if fingerprint.to_string() == text { Ok(fingerprint) } else { Err(InvalidFingerprint) }
     }
 }

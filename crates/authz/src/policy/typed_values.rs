@@ -112,8 +112,10 @@ fn time_of_day(time: &str) -> Option<(i64, u32)> {
             let (hours, minutes) = time[at + 1..].split_once(':')?;
             let (hours, minutes) = (fixed_width_number(hours, 2)?, fixed_width_number(minutes, 2)?);
             let sign = if time[at..].starts_with('-') { -1 } else { 1 };
-            let is_valid = hours <= 23 && minutes <= 59;
-            is_valid.then_some((&time[..at], sign * (hours * 3600 + minutes * 60)))?
+            if hours > 23 || minutes > 59 {
+                return None;
+            }
+            (&time[..at], sign * (hours * 3600 + minutes * 60))
         }
     };
 
@@ -142,7 +144,7 @@ fn time_of_day(time: &str) -> Option<(i64, u32)> {
 
 fn fixed_width_number(text: &str, digits: usize) -> Option<i64> {
     let is_number = text.len() == digits && text.bytes().all(|b| b.is_ascii_digit());
-    is_number.then(|| text.parse().ok())?
+    if is_number { text.parse().ok() } else { None }
 }
 
 fn days_in_month(year: i64, month: i64) -> Option<i64> {

@@ -120,7 +120,9 @@ impl ElectionGate {
         {
             let mut reasons = lock(&self.0);
             (reasons.is_saving_vote, reasons.paused_until) = (true, None);
-            reasons.abstains_until.take_if(|_| vote.committed);
+            if vote.committed {
+                reasons.abstains_until = None;
+            }
         }
 
         let started = Instant::now();
@@ -144,7 +146,10 @@ impl ElectionGate {
         let (gate, started) = (self.clone(), Instant::now());
         let paused_until = {
             let reasons = lock(&self.0);
-            reasons.paused_until.filter(|_| reasons.is_pause_cut_short)?
+            if !reasons.is_pause_cut_short {
+                return None;
+            }
+            reasons.paused_until?
         };
 
         Some(move || {

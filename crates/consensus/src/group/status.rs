@@ -159,7 +159,10 @@ impl NodeStatus {
     /// Returns the leader that the node knows of, unless the node has stopped, stalled or lost quorum contact.
     pub fn leader_with_quorum(&self) -> Option<NodeId> {
         let cause = self.not_ready.as_ref().map(|why| why.cause);
-        self.leader.filter(|_| self.stopped.is_none() && !matches!(cause, Some(Cause::Quorum | Cause::Stalled)))
+        if self.stopped.is_some() || matches!(cause, Some(Cause::Quorum | Cause::Stalled)) {
+            return None;
+        }
+        self.leader
     }
 
     /// Returns whether the node is a leader that a quorum follows.

@@ -76,7 +76,9 @@ async fn fill_gaps(inner: &Inner, lost: &mut Ranges) -> bool {
 
             // The first index of the gap that any peer has, or the index after the gap if none has any.
             let available_from = fetched.chunk.as_ref().map_or(through + 1, |chunk| chunk.begins);
-            if let Some(chunk) = fetched.chunk.filter(|_| available_from == next) {
+            if available_from == next
+                && let Some(chunk) = fetched.chunk
+            {
                 CodeProbe::HistoryGapFilled.hit();
                 patch.range = Some((from, chunk.through));
                 patch.rows.extend(chunk.rows.into_iter().map(LogRow::from));

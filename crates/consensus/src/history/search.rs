@@ -177,9 +177,10 @@ pub(crate) fn search(store: &Store, request: &HistorySearch) -> io::Result<Histo
 
     for _ in 0..STORE_QUERIES_MAX {
         let remaining = limit.saturating_sub(matches.entries.len());
-        let Some(range) = matches.rest.filter(|_| remaining > 0 && matches.bytes < PAGE_BYTES_MAX) else {
+        let Some(range) = matches.rest else { break };
+        if remaining == 0 || matches.bytes >= PAGE_BYTES_MAX {
             break;
-        };
+        }
 
         let query = Search {
             terms: filter.terms(),

@@ -211,7 +211,7 @@ impl Format for VoteRequest<TypeConfig> {
     fn from_layout((vote, last, is_transfer): Self::Layout) -> Result<Self, CodecError> {
         let last_log_id: Option<LogId> = Format::from_layout(last)?;
         // A successor campaigns only once it has its leader's whole log, so that leader wrote its last entry.
-        let leader = last_log_id.filter(|_| is_transfer).map(|id| id.leader_id);
+        let leader = if is_transfer { last_log_id.map(|id| id.leader_id) } else { None };
         Ok(Self {
             vote: Format::from_layout(vote)?,
             last_log_id,

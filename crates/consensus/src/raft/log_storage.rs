@@ -111,7 +111,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         let mut vote: Option<Vote> = bytes.map(|bytes| format::decode(&bytes)).transpose()?;
 
         let is_starting = self.vote_tracker.current_vote().is_none();
-        if let Some(vote) = vote.as_mut().filter(|_| is_starting) {
+        if is_starting && let Some(vote) = &mut vote {
             self.vote_tracker.restore(vote);
             // Hide that the candidate won. openraft would otherwise withhold votes for a whole election timeout, up to
             // 30 s, even after a restart of all nodes. `group/start` withholds them for as long as a lease can last.

@@ -79,8 +79,10 @@ impl PendingWrites {
     pub(crate) fn sustained_latency(&self, age_max: Duration) -> Duration {
         let queue = lock(&self.0);
         let is_recent = queue.last_ended.is_some_and(|ended| ended.elapsed() <= age_max);
-        let latest_round = queue.latest_round.as_ref().filter(|_| is_recent);
-        latest_round.map_or(Duration::ZERO, |round| round.latency.min(queue.previous_latency))
+        match &queue.latest_round {
+            Some(round) if is_recent => round.latency.min(queue.previous_latency),
+            _ => Duration::ZERO,
+        }
     }
 }
 

@@ -53,7 +53,9 @@ pub(super) async fn watch(inner: &Inner) {
 
     loop {
         // The store also writes in the background. openraft would notice such a failure only at the next log entry.
-        if let Some(failure) = inner.store.failure().filter(|_| !inner.shutdown.is_closing()) {
+        if let Some(failure) = inner.store.failure()
+            && !inner.shutdown.is_closing()
+        {
             return inner.stop(failure.to_string());
         }
 

@@ -98,7 +98,7 @@ impl Compaction {
             self.purge(inner, snapshot).await;
         }
 
-        self.next_trigger.filter(|_| is_due)
+        if is_due { self.next_trigger } else { None }
     }
 
     /// Triggers the purge of the log behind a new snapshot.

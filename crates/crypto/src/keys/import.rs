@@ -29,8 +29,11 @@ pub fn import_material(spec: KeySpec, partition: &str, bytes: &[u8]) -> Result<M
             .filter(|lengths| lengths.contains(&bytes.len()))
             .and_then(|_| MaterialSecret::from_slice(bytes)),
         KeyFamily::Ecc if spec == KeySpec::EccNistEdwards25519 => {
-            let strict = is_strict_pkcs8(bytes);
-            strict.then(|| ed25519::import(bytes)).flatten()
+            if is_strict_pkcs8(bytes) {
+                ed25519::import(bytes)
+            } else {
+                None
+            }
         }
         KeyFamily::Rsa | KeyFamily::Ecc | KeyFamily::Sm2 => {
             to_strict_pkcs8(bytes).and_then(|pkcs8| match spec.family() {

@@ -52,8 +52,10 @@ pub(super) fn import(pkcs8: &[u8]) -> Option<MaterialSecret> {
 impl Sm2Key {
     pub(super) fn new(scalar: &[u8]) -> Option<Self> {
         // The library accepts shorter scalars, but the canonical encoding has a fixed length.
-        let has_exact_length = scalar.len() == SCALAR_BYTES;
-        let secret = SecretKey::from_slice(scalar).ok().filter(|_| has_exact_length)?;
+        if scalar.len() != SCALAR_BYTES {
+            return None;
+        }
+        let secret = SecretKey::from_slice(scalar).ok()?;
         let compress = false;
         let point = secret.public_key().to_sec1_point(compress);
         let point = point.as_bytes().to_vec();

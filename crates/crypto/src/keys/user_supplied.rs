@@ -96,7 +96,10 @@ fn extract_seed(spec: KeySpec, bytes: &[u8]) -> Option<MaterialSecret> {
             both.ok()?.as_bytes()
         }
     };
-    MaterialSecret::from_slice(seed).filter(|_| seed.len() == length)
+    if seed.len() != length {
+        return None;
+    }
+    MaterialSecret::from_slice(seed)
 }
 
 #[cfg(test)]

@@ -56,8 +56,10 @@ impl Condition {
         // `SimulatedLink` takes round-trip values, and halves them for one direction.
         let link = SimulatedLink { round_trip: self.delay * 2, jitter: self.jitter * 2, loss: self.loss };
         let (delay, lost) = transit_time(&link, bytes, entropy);
-        for counts in self.lost_by.iter().filter(|_| lost > 0) {
-            counts.segments_lost.fetch_add(lost, Ordering::Relaxed);
+        if lost > 0 {
+            for counts in &self.lost_by {
+                counts.segments_lost.fetch_add(lost, Ordering::Relaxed);
+            }
         }
         delay
     }

@@ -88,10 +88,10 @@ pub(crate) async fn read_frame<R: AsyncRead + Unpin>(reader: &mut R) -> io::Resu
     reader.read_exact(&mut header).await?;
     let length =
         u32::from_be_bytes(header[..LENGTH_BYTES].try_into().expect("the slice has the 4 bytes of a u32")) as usize;
-    let body_length = length
-        .checked_sub(HEADER_BYTES - LENGTH_BYTES)
-        .filter(|_| length <= FRAME_BYTES_MAX)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a peer sent a frame with an invalid size"))?;
+    if !(HEADER_BYTES - LENGTH_BYTES..=FRAME_BYTES_MAX).contains(&length) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "a peer sent a frame with an invalid size"));
+    }
+    let body_length = length - (HEADER_BYTES - LENGTH_BYTES);
     let number =
         u64::from_be_bytes(header[LENGTH_BYTES..KIND_OFFSET].try_into().expect("the slice has the 8 bytes of a u64"));
     let mut body = vec![0; body_length];

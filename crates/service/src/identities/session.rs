@@ -152,7 +152,10 @@ impl Session {
     /// Decodes the output of [`Session::to_bytes`].
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (version, rest) = bytes.split_first()?;
-        let mut fields = FieldReader(matches!(*version, VERSION | EXTENDED_VERSION).then_some(rest)?);
+        if !matches!(*version, VERSION | EXTENDED_VERSION) {
+            return None;
+        }
+        let mut fields = FieldReader(rest);
 
         let kind = fields.text()?;
         let access_key = fields.text()?.to_owned();

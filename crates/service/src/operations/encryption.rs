@@ -315,7 +315,7 @@ impl Operations {
             key_arn: key_arn(state.region(), checked.key.account, checked.key.id),
             plaintext,
             algorithm: input.algorithm,
-            material: material.filter(|_| recipient.is_none()),
+            material: if recipient.is_none() { material } else { None },
             origin: checked.key.origin,
         })
     }
@@ -450,7 +450,7 @@ impl Operations {
             ciphertext,
             plaintext,
             key_arn,
-            material: reported_material_id(key, material).filter(|_| recipient.is_none()),
+            material: if recipient.is_none() { reported_material_id(key, material) } else { None },
             origin: key.origin,
         })
     }

@@ -233,7 +233,7 @@ impl Operations {
         let is_symmetric = state.key(key).is_some_and(|key| key.spec == KeySpec::SymmetricDefault);
         ImportedKeyMaterialOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
-            material: version.filter(|_| is_symmetric),
+            material: if is_symmetric { version } else { None },
         }
     }
 }

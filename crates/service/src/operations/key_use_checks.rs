@@ -168,7 +168,10 @@ impl<'a> RawCiphertext<'a> {
             && let Some(blob) = LocalKmsBlob::parse(self.bytes)
         {
             let callers_key = KeyRef { account: caller_account, id: blob.key };
-            let account = blob.account.filter(|_| !has_key(callers_key)).unwrap_or(caller_account);
+            let account = match blob.account {
+                Some(account) if !has_key(callers_key) => account,
+                _ => caller_account,
+            };
             self.parsed = Ok(SymmetricCiphertext::LocalKms(blob, account));
         }
         self
@@ -233,16 +236,20 @@ impl<'a> DecryptionSource<'a> {
 
     /// Returns the key that the ciphertext names, if the request's algorithm is symmetric.
     fn ciphertext_key(&self) -> Option<KeyName> {
-        let symmetric = self.algorithm == EncryptionAlgorithm::SymmetricDefault;
-        let parsed = self.blob.filter(|_| symmetric)?.parsed.ok()?;
+        if self.algorithm != EncryptionAlgorithm::SymmetricDefault {
+            return None;
+        }
+        let parsed = self.blob?.parsed.ok()?;
         Some(parsed.name())
     }
 
     /// Returns the key that the ciphertext names, if the request names no key and that key exists in the caller's
     /// account.
     pub(super) fn implicit_key(&self, state: &State, caller: &Caller) -> Option<KeyRef> {
-        let blob = self.blob.filter(|_| self.key_id.is_none())?;
-        let key = key_ref(blob.parsed.ok()?.name());
+        if self.key_id.is_some() {
+            return None;
+        }
+        let key = key_ref(self.blob?.parsed.ok()?.name());
         (key.account == caller.account && state.key(key).is_some()).then_some(key)
     }
 
@@ -320,8 +327,10 @@ impl<'a> DecryptionSource<'a> {
     /// Checks the encryption context, the key usage, and that the ciphertext belongs to this key.
     fn check_parameters(&self, key: &Key) -> Result<(), ServiceError> {
         check_context(self.context, key, DECRYPTION_CONTEXT_BYTES_MAX)?;
-        let parsed = self.blob.filter(|_| self.expects_symmetric(key));
-        let parsed = parsed.and_then(|blob| blob.parsed.ok());
+        let parsed = match self.blob {
+            Some(blob) if self.expects_symmetric(key) => blob.parsed.ok(),
+            _ => None,
+        };
         let is_other_key = parsed.is_some_and(|parsed| parsed.name() != key_name(key));
         if key.usage != KeyUsage::EncryptDecrypt || is_other_key {
             return Err(ServiceError::IncorrectKey);

@@ -381,8 +381,10 @@ fn list_keys(
     };
     let _permit = permit_account(state, caller, "ListKeys", "*", &NoConditions)?;
     let includes_own = input.owners.is_empty() || input.owners.contains(&ResourceOwner::Own);
-    let keys = state.keys(caller.account, after).filter(|_| includes_own);
-    let page = markers.page(keys, limit, |key| key.id.to_bytes().to_vec());
+    if !includes_own {
+        return Ok(Page { items: Vec::new(), next_marker: None });
+    }
+    let page = markers.page(state.keys(caller.account, after), limit, |key| key.id.to_bytes().to_vec());
     Ok(page.map(|key| KeyEntry { key_id: key.id, key_arn: key_arn(state.region(), key.account, key.id) }))
 }
 

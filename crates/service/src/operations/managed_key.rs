@@ -115,8 +115,10 @@ impl Operations {
 /// Returns the AWS service alias that a key identifier names, if it is in the caller's account and this Region.
 pub(crate) fn service_alias(region: &Region, caller: AccountId, text: &str) -> Option<&'static AliasName> {
     let (account, name) = resolve::parse_alias(region, caller, text)?;
-    let alias = ManagedService::aliases().iter().find(|alias| alias.as_str() == name);
-    alias.filter(|_| account == caller)
+    if account != caller {
+        return None;
+    }
+    ManagedService::aliases().iter().find(|alias| alias.as_str() == name)
 }
 
 /// Returns SES's service principal if `caller` calls through SES to encrypt under its own account's `alias/aws/ses`.

@@ -125,10 +125,17 @@ pub struct RelatedKey {
 }
 
 impl KeyMetadata {
-    /// Builds metadata from the key record alone, as for a customer managed key without related keys.
+    /// Builds metadata from the key's row alone, as for a customer managed key without related keys.
     pub fn of(key: &Key, region: &Region) -> Self {
         let arn = key_arn(region, key.account, key.id);
-        let pending = key.state == KeyState::PendingDeletion;
+        let deletion_date = match &key.deletion {
+            Some(wait) if key.state == KeyState::PendingDeletion => Some(wait.due),
+            _ => None,
+        };
+        let reports_material =
+            key.spec == KeySpec::SymmetricDefault && !key.is_in_store() && key.state != KeyState::Creating;
+        let current_material = if reports_material { key.current_material().map(|material| material.id) } else { None };
+
         Self {
             account: key.account,
             key_id: key.id,
@@ -137,7 +144,7 @@ impl KeyMetadata {
             description: key.description.to_string(),
             usage: key.usage,
             state: key.state,
-            deletion_date: key.deletion.as_ref().filter(|_| pending).map(|wait| wait.due),
+            deletion_date,
             pending_deletion_window_days: None,
             origin: key.origin,
             aws_managed: false,
@@ -149,11 +156,7 @@ impl KeyMetadata {
                 primary: RelatedKey { arn: arn.clone(), region: region.clone() },
                 replicas: Vec::new(),
             }),
-            current_material: key
-                .current_material()
-                .filter(|_| key.spec == KeySpec::SymmetricDefault && !key.is_in_store())
-                .filter(|_| key.state != KeyState::Creating)
-                .map(|material| material.id),
+            current_material,
             expiration: None,
             key_store: None,
             arn,

@@ -89,15 +89,18 @@ impl Operations {
 
         let region: Option<Region> = input.region.parse().ok();
         let own_partition = self.region().partition();
-        let is_valid_target = match &region {
+        let valid_target = match &region {
             // A cluster may have Regions in several partitions, but a key cannot span two. A dry run does not
             // start a Region on first use as a real request does, so it accepts one that is not running.
-            Some(region) => {
-                region.partition() == own_partition && (ctx.dry_run || self.replication().is_known_region(region).await)
+            Some(region)
+                if region.partition() == own_partition
+                    && (ctx.dry_run || self.replication().is_known_region(region).await) =>
+            {
+                Some(region)
             }
-            None => false,
+            _ => None,
         };
-        let Some(to) = region.as_ref().filter(|_| is_valid_target) else {
+        let Some(to) = valid_target else {
             // AWS rejects a Region that does not exist before it looks for the key. For its other Regions, errors about
             // the key come first. Replicating to this Region fails with `ReplicaInPrimaryRegion` only if there is none.
             let is_other_partition = region.is_some_and(|region| region.partition() != own_partition);
@@ -144,7 +147,7 @@ impl Operations {
 
     /// Waits until the Region `to` has stored the replica that `view` has added. No hold delays that message.
     async fn wait_for_replica(&self, view: Arc<State>, key: KeyRef, to: &Region) -> Result<(), ServiceError> {
-        let stale_view = Some(view).take_if(|_| planted::is(Bug::ReplicaWaitRenumbered));
+        let stale_view = planted::is(Bug::ReplicaWaitRenumbered).then_some(view);
         let replication = self.replication();
         let waiting = replication.wait_for_progress(to, |state, progress| {
             // A key that keeps changing always has a message on its way.

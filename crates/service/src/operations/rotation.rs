@@ -290,10 +290,12 @@ fn rotation_status(
         key_arn: key_arn(state.region(), key.account, key.id),
         // Rotation is reported as disabled while the key is pending deletion, and as enabled again if the deletion is
         // cancelled.
-        automatic: rotation
-            .filter(|rotation| !is_reported_disabled(rotation, managed))
-            .and_then(|rotation| rotation.automatic)
-            .filter(|_| key.state != KeyState::PendingDeletion),
+        automatic: match rotation {
+            Some(rotation) if !is_reported_disabled(rotation, managed) && key.state != KeyState::PendingDeletion => {
+                rotation.automatic
+            }
+            _ => None,
+        },
         on_demand_started: rotation.and_then(|rotation| on_demand_started(rotation, now, hold_duration)),
     })
 }

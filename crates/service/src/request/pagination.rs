@@ -82,8 +82,10 @@ impl Markers<'_> {
         let mut items: Vec<T> = remaining.take(limit + 1).collect();
         let truncated = items.len() > limit;
         items.truncate(limit);
-        let last = items.last().filter(|_| truncated);
-        let next_marker = last.map(|item| self.marker(&position(item)));
+        let next_marker = match items.last() {
+            Some(last) if truncated => Some(self.marker(&position(last))),
+            _ => None,
+        };
         Page { items, next_marker }
     }
 

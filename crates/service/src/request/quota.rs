@@ -285,10 +285,10 @@ impl Quotas {
     }
 
     fn charge_bucket(&self, ctx: &RequestContext, bucket: impl FnOnce() -> Option<Bucket>) -> Result<(), ServiceError> {
-        let quotas = self.request_quotas.as_ref();
-        let Some(quotas) = quotas.filter(|_| !ctx.dry_run) else {
+        let Some(quotas) = &self.request_quotas else { return Ok(()) };
+        if ctx.dry_run {
             return Ok(());
-        };
+        }
         let account = ctx.caller.account;
         let now = self.group.shifted_now();
         bucket().map_or(Ok(()), |bucket| quotas.consume(account, bucket, now))

@@ -239,8 +239,9 @@ impl<'a> AccessCheck<'a> {
         // The principal that deploys a seed file is unknown, so it is assumed to have permission for the file's keys.
         let is_deployer = caller.acts_for_seed_file()
             && (self.state.has(Feature::SeededSettings) || self.state.stacks().get(&arn).is_some());
-        let policy = match key.policy.as_ref().filter(|_| !is_deployer) {
+        let policy = match &key.policy {
             None => KeyPolicy::Default,
+            Some(_) if is_deployer => KeyPolicy::Default,
             // A policy that an earlier version stored, and that cannot be parsed by the current rules, allows nothing.
             Some(stored) => stored
                 .parsed(PolicyKind::Key)

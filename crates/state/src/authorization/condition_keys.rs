@@ -156,8 +156,10 @@ pub fn global_condition_values<'a>(
 
 /// Returns the account of the resource for which an AWS service makes the request.
 fn source_account(state: &State, caller: &Caller) -> Option<AccountId> {
-    let account = caller.conditions.get(SOURCE_ACCOUNT)?.first()?;
-    account.parse().ok().filter(|_| state.has(Feature::ServiceCallers))
+    if !state.has(Feature::ServiceCallers) {
+        return None;
+    }
+    caller.conditions.get(SOURCE_ACCOUNT)?.first()?.parse().ok()
 }
 
 /// Returns the `organization` of a declared account, which takes precedence over the organization's own record.

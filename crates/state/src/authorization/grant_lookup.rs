@@ -63,7 +63,7 @@ pub fn matching_grants<'s>(
         } else {
             match_grant_principal(&name, requester, state.has(Feature::CorrectedEvaluation))
         };
-        let grantee_grants = by_grantee.get(&*name).filter(|_| principal_match != PrincipalMatch::NoMatch);
+        let grantee_grants = if principal_match == PrincipalMatch::NoMatch { None } else { by_grantee.get(&*name) };
 
         // The index narrows the grants down by encryption context, if the operation has one.
         let relevant_context = checks_encryption_context(operation).then_some(context);

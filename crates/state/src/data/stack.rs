@@ -276,7 +276,10 @@ impl Stacks {
         is_wanted: impl Fn(&StackResource) -> bool,
     ) -> Vec<&StackResource> {
         let rank = |resource: &StackResource| {
-            let omitted = resource.omitted_by(name).filter(|_| is_wanted(resource))?;
+            let omitted = resource.omitted_by(name)?;
+            if !is_wanted(resource) {
+                return None;
+            }
             Some((resource.is_leftover, omitted.len(), region.is_some_and(|region| !resource.is_in(region))))
         };
         let best = self.iter().filter_map(rank).min();

@@ -93,5 +93,5 @@ fn merge_one(state: &State, from: &Region, theirs: &IdentityUpdate) -> Vec<(Iden
     }
     // A deletion wins a tie.
     let is_newer = theirs.revision > own_revision || is_tie;
-    Vec::from_iter(is_newer.then(|| (theirs.clone(), ADOPTED)))
+    if is_newer { vec![(theirs.clone(), ADOPTED)] } else { Vec::new() }
 }

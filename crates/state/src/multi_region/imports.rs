@@ -56,9 +56,11 @@ pub(crate) fn announce_imports(state: &State, key: KeyRef, mut events: Vec<Event
     if !family.is_primary_in(own_region) {
         // A replica reports only if it has just gained or lost the bytes of the awaited version.
         let had_bytes = has_pending_bytes(imports_of(state, key));
-        let awaited = state.awaited_import(key).filter(|_| had_bytes != has_pending_bytes(&imports));
-        let report = awaited.map(|awaited| import_report(key, family, &imports, &awaited));
-        events.extend(report.map(|report| Event::MessagesSent { sent: vec![report] }));
+        if had_bytes != has_pending_bytes(&imports)
+            && let Some(awaited) = state.awaited_import(key)
+        {
+            events.push(Event::MessagesSent { sent: vec![import_report(key, family, &imports, &awaited)] });
+        }
         return events;
     }
 
@@ -220,8 +222,11 @@ pub(super) fn imports_after_definition(
     let details = versions.filter_map(|id| {
         let current_details = current.details.get(&id);
         let description = shared.descriptions.get(&id).cloned();
-        let expires = current_details.and_then(|current_details| current_details.expires);
-        let details = ImportDetails { expires: expires.filter(|_| Some(id) != id_without_bytes), description };
+        let expires = match current_details {
+            Some(details) if Some(id) != id_without_bytes => details.expires,
+            _ => None,
+        };
+        let details = ImportDetails { expires, description };
         (current_details.is_some() || details.description.is_some()).then_some((id, details))
     });
 

@@ -178,7 +178,7 @@ fn remove_replica(state: &State, key: &Key, mut family: Family, region: &Region,
     Arc::make_mut(&mut family.roster).remove(region);
     family.stamp = family.stamp.next();
     let is_only_member = family.roster.len() == 1;
-    let wait = family.wait_days.take_if(|_| is_only_member);
+    let wait = if is_only_member { family.wait_days.take() } else { None };
     let rotation = rotation_of(state, key.reference());
     let sent = family.definition_messages(key, &rotation, state.region());
     let change = FamilyChange::ReplicaDeleted { region: region.clone() };
@@ -351,7 +351,10 @@ fn local_family(state: &State, definition: &FamilyDefinition) -> Option<Arc<Fami
     // only if the definition names this Region as the primary Region. Each rule applies from its own feature level.
     let has_family_id = state.has(Feature::MaterialMerge) && definition.stamp.family_id() != 0;
     let may_be_lost = has_family_id || state.has(Feature::PrimaryRecreation) && definition.primary == *state.region();
-    let key = state.key(definition.key).filter(|_| may_be_lost)?;
+    if !may_be_lost {
+        return None;
+    }
+    let key = state.key(definition.key)?;
     let is_primary = key.multi_region == Some(MultiRegionRole::Primary);
     is_primary.then(|| Arc::new(Family::without_replicas(state, key)))
 }
@@ -459,7 +462,7 @@ pub(super) fn apply_definition(
 
     let can_recover = repairs_log_loss(state);
     // A definition can lack a version that this member has only if the primary lost part of its log.
-    let merged = can_recover.then(|| definition.merged_with(&family.definition(&key, &current_rotation))).flatten();
+    let merged = if can_recover { definition.merged_with(&family.definition(&key, &current_rotation)) } else { None };
     let definition = merged.as_ref().unwrap_or(definition);
     let known_ids: Vec<_> = key.materials.iter().map(|material| material.id).collect();
     let was_recovering = family.is_recovering();

@@ -56,13 +56,12 @@ fn yield_to(state: &State, key: &Key, mut family: Family, to: &Region, epoch: u6
     family.stamp = Stamp::of_recovery(epoch);
     family.primary = to.clone();
     let rotation = rotation_of(state, key.reference());
-    let contribution = Message::Contribution {
-        definition: family.definition(key, &rotation),
-        materials: held_materials(key, &rotation).filter(|_| key.origin != Origin::External).cloned().collect(),
-    };
-    let sent = (to != state.region()).then(|| (to.clone(), contribution));
+    let materials =
+        if key.origin == Origin::External { Vec::new() } else { held_materials(key, &rotation).cloned().collect() };
+    let contribution = Message::Contribution { definition: family.definition(key, &rotation), materials };
+    let sent = if to == state.region() { Vec::new() } else { vec![(to.clone(), contribution)] };
     let change = FamilyChange::Yielded { to: to.clone() };
-    family_changed(key.reference(), change, family, key.state, sent.into_iter().collect())
+    family_changed(key.reference(), change, family, key.state, sent)
 }
 
 /// Merges a member's `Contribution` into the future primary, which thereby yields too. If the future primary's Region
@@ -76,8 +75,10 @@ pub(super) fn receive_contribution(
     let Some(key) = state.key(contribution.key) else {
         // Recreate the key, unless this Region deleted it on purpose or is not in the roster.
         let is_deleted = state.member_tombstone(contribution.key, contribution.stamp.family_id()).is_some();
-        let entry = contribution.roster.get(state.region()).filter(|_| !is_deleted);
-        return entry.map(|entry| create_member(state, contribution, entry, materials, at)).into_iter().collect();
+        return match contribution.roster.get(state.region()) {
+            Some(entry) if !is_deleted => vec![create_member(state, contribution, entry, materials, at)],
+            _ => Vec::new(),
+        };
     };
 
     let family = family_of(state, key);
@@ -151,7 +152,7 @@ fn adjust_deletion(state: &State, key_ref: KeyRef, at: UnixMillis) -> Vec<Event>
         return Vec::new();
     };
     let has_replicas = family.roster.len() > 1;
-    if let Some(deletion) = key.deletion.filter(|_| has_replicas) {
+    if has_replicas && let Some(deletion) = key.deletion {
         family.wait_days = Some(deletion.wait_days);
         let key_state = KeyState::PendingReplicaDeletion;
         return vec![
@@ -159,7 +160,11 @@ fn adjust_deletion(state: &State, key_ref: KeyRef, at: UnixMillis) -> Vec<Event>
             family_changed(key_ref, FamilyChange::DeletionWaitsForReplicas, family, key_state, Vec::new()),
         ];
     }
-    match family.wait_days.take_if(|_| !has_replicas) {
+    if has_replicas {
+        return Vec::new();
+    }
+
+    match family.wait_days.take() {
         None => Vec::new(),
         Some(wait_days) => vec![
             family_changed(key_ref, FamilyChange::Recovered, family, key.state, Vec::new()),

@@ -146,7 +146,7 @@ pub(crate) fn import(
     let previous_details = imports.details.get(&id);
     let description = terms.description.clone();
     let has_bytes_after_import = |material: &MaterialVersion| material.id == id || material.has_bytes();
-    let rotation_target = imports.pending.as_ref().filter(|_| rotating.is_some());
+    let rotation_target = if rotating.is_some() { imports.pending.as_ref() } else { None };
     // The key becomes Enabled once it has the bytes of all versions, including that of a rotation in progress. As in
     // AWS KMS, that applies to a disabled key too.
     let has_all_bytes = key.materials.iter().chain(rotation_target).all(has_bytes_after_import);

@@ -137,8 +137,9 @@ pub(crate) fn request_move(call: &Call<'_>, key: KeyRef, to: &Region) -> Outcome
         return Ok(vec![]);
     }
     let mut family = family_of(call.state, primary_key);
-    let Some(entry) = family.roster.get(to).filter(|_| !call.state.is_removed(to)) else {
-        return Err(Refusal::NoSuchReplica { key, region: to.clone() });
+    let entry = match family.roster.get(to) {
+        Some(entry) if !call.state.is_removed(to) => entry,
+        _ => return Err(Refusal::NoSuchReplica { key, region: to.clone() }),
     };
     require_enabled(primary_key)?;
     // A replica that has confirmed no material is still being created.

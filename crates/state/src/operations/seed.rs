@@ -53,12 +53,13 @@ pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
             description: seed.description.as_str().into(),
             policy: policy.map(StoredPolicy::from),
             tags,
-            materials: first.filter(|_| !external).cloned().into_iter().collect(),
+            materials: if external { Vec::new() } else { Vec::from_iter(first.cloned()) },
         },
     }];
 
-    let imported = first.filter(|_| external);
-    events.extend(imported.map(|material| first_import(key, material)));
+    if external && let Some(material) = first {
+        events.push(first_import(key, material));
+    }
     events.extend(seed.materials.windows(2).map(|pair| Event::KeyRotated {
         key,
         origin,

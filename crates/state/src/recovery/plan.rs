@@ -230,7 +230,7 @@ impl<'s> Members<'s> {
             let entry = RosterEntry {
                 incarnation: member.map_or(entry.incarnation, |member| member.family.incarnation),
                 confirmed: BTreeSet::new(),
-                initial_settings: entry.initial_settings.clone().filter(|_| member.is_none()),
+                initial_settings: if member.is_none() { entry.initial_settings.clone() } else { None },
             };
             (region.clone(), entry)
         };

@@ -128,7 +128,7 @@ impl GranteeGrants {
         context: Option<&BTreeMap<String, String>>,
     ) -> impl Iterator<Item = &'s Arc<Grant>> + use<'s> {
         // The request's hashes, or `None` if every grant is a candidate.
-        let hashes = context.filter(|_| self.count > LINEAR_SCAN_MAX).map(request_hashes);
+        let hashes = if self.count > LINEAR_SCAN_MAX { context.map(request_hashes) } else { None };
         // Either look up the bucket of each hash, or scan all buckets. Scanning is faster if the request has at least
         // as many hashes as there are buckets.
         let lookup_hashes = hashes.as_ref().filter(|hashes| hashes.len() < self.buckets.size());

@@ -416,7 +416,8 @@ impl State {
         let table = self.identity_table();
         let mut names = table.all.keys().chain(table.deleted.keys());
         let is_full_copy = names.all(|name| self.queued_identity_update(to, name).is_some());
-        Some(IdentityBacklog { last, full_copy_from: numbers().min().filter(|_| is_full_copy) })
+        let full_copy_from = if is_full_copy { numbers().min() } else { None };
+        Some(IdentityBacklog { last, full_copy_from })
     }
 
     /// Returns the number up to which the identity messages from `home` are in effect here. Later ones may be staged.

@@ -101,7 +101,7 @@ impl State {
         let is_alone = self.family(key).is_none_or(|family| {
             family.is_primary_in(self.region()) && family.roster.len() == 1 && family.transition == Transition::Settled
         });
-        self.rotation(key)?.pending.as_ref().filter(|_| is_alone)
+        if is_alone { self.rotation(key)?.pending.as_ref() } else { None }
     }
 
     /// Returns the earliest time, by the Region's clock, at which an automatic rotation is due.
@@ -230,7 +230,7 @@ impl State {
         Some(AwaitedImport {
             material: pending.id,
             since: Stamp::default(),
-            held_by: pending.has_bytes().then_some(own_member).into_iter().collect(),
+            held_by: if pending.has_bytes() { [own_member].into() } else { [].into() },
         })
     }
 

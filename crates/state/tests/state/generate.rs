@@ -145,8 +145,10 @@ impl ProposalGenerator {
         // The kinds that concern imported material use one of the latest two keys with origin `EXTERNAL`, if it exists.
         let prefers_external_key = matches!(kind, 28 | 32..40);
         let distance_from_end = usize::from(a % 2) + 1;
-        let external_index = self.external.len().checked_sub(distance_from_end).filter(|_| prefers_external_key);
-        let key = external_index.map_or(key, |index| self.external[index]);
+        let key = match self.external.len().checked_sub(distance_from_end) {
+            Some(index) if prefers_external_key => self.external[index],
+            _ => key,
+        };
 
         // Prepare the parameters that several commands share.
         let alias = AliasName::new(&format!("alias/{}", ["a", "b", "c", "aws/d"][usize::from(b % 4)])).unwrap();

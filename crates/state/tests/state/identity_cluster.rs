@@ -104,7 +104,10 @@ impl IdentityCluster {
         }
         let queued = home.outbox_after(&name, after).take(size);
         let messages: Vec<_> = queued.map(|(number, message)| (number, Message::clone(message))).collect();
-        let batch = (!messages.is_empty()).then_some(command::Deliver { from, after, messages })?;
+        if messages.is_empty() {
+            return None;
+        }
+        let batch = command::Deliver { from, after, messages };
         Some(batch.with_backlog(home.identity_backlog(&name)))
     }
 

@@ -89,7 +89,7 @@ fn check_invariants(script: &Script) {
             assert_eq!(imported.map(|version| version.id), Some(rotating.material.id));
         }
         // Once the rotation to a pending version has begun, the key needs that version too.
-        let required_pending = imported.filter(|_| rotating.is_some());
+        let required_pending = if rotating.is_some() { imported } else { None };
         let has_all =
             !key.materials.is_empty() && key.materials.iter().chain(required_pending).all(MaterialVersion::has_bytes);
         match key.state {

@@ -68,8 +68,9 @@ fn check_contents(state: &State) {
             assert!(key.tags.len() <= 50);
             if let Some(rotation) = state.rotation(key.reference()) {
                 check_rotation(key, rotation);
-                let automatic = rotation.automatic.filter(|_| key.state == KeyState::Enabled);
-                rotations_due.extend(automatic.map(|schedule| (key.reference(), schedule.next)));
+                if key.state == KeyState::Enabled {
+                    rotations_due.extend(rotation.automatic.map(|schedule| (key.reference(), schedule.next)));
+                }
             }
             // Pagination resumes directly after this key.
             assert_eq!(state.keys(account, Some(key.id)).count(), keys.len() - index - 1);
@@ -365,7 +366,10 @@ proptest! {
             }
             generator.poll_due_rotations(&live);
             let applied = apply(&mut live, &generator.proposal(action));
-            for event in applied.outcome.iter().flatten().filter(|_| !applied.repeated) {
+            if applied.repeated {
+                continue;
+            }
+            for event in applied.outcome.iter().flatten() {
                 whole.add(event).unwrap();
                 partial.iter_mut().for_each(|partial| partial.add(event).unwrap());
             }

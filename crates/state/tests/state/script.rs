@@ -362,8 +362,10 @@ impl Script {
     fn apply(&mut self, region: Region, proposal: Proposal) -> Applied {
         let is_default_region = region == *self.state.region();
         let applied = apply(self.state_of(region.clone()), &proposal);
-        let new_events = applied.outcome.iter().flatten().filter(|_| !applied.repeated);
-        self.histories.entry(region).or_default().extend(new_events.cloned());
+        let history = self.histories.entry(region).or_default();
+        if !applied.repeated {
+            history.extend(applied.outcome.iter().flatten().cloned());
+        }
         if is_default_region {
             self.log.push((proposal, applied.clone()));
         }

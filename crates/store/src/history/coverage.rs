@@ -162,6 +162,9 @@ impl Coverage {
 fn decode(metadata: &Metadata) -> Option<(LogIndex, Ranges)> {
     let rest = &mut Cursor(metadata.named_values.get(EARLIER_RANGES)?);
     let is_current = (rest.u64()?, rest.u64()?) == (metadata.history_begins, metadata.history_first_frame);
-    let floor = rest.u64().filter(|_| is_current)?;
+    if !is_current {
+        return None;
+    }
+    let floor = rest.u64()?;
     Some((floor, std::iter::from_fn(|| rest.u64().zip(rest.u64())).collect()))
 }

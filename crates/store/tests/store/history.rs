@@ -29,7 +29,11 @@ fn checked_ranges(store: &Store) -> Ranges {
     let claimed = store.history_ranges().within(0, last);
     let expected = claimed.as_slice().iter().flat_map(|&(from, through)| from..=through);
     let actual = store.read_history(0, usize::MAX).unwrap();
-    assert!(actual == rows(expected.filter(|_| store.history_last().is_some())), "{claimed:?}");
+    if store.history_last().is_some() {
+        assert!(actual == rows(expected), "{claimed:?}");
+    } else {
+        assert!(actual.is_empty(), "{claimed:?}");
+    }
     claimed
 }
 

@@ -156,9 +156,10 @@ fn ml_dsa_from_seeds() {
         let (mut raw, mut by_mu) = (0, 0);
         for group in mldsa_sign::TestSet::load(name).unwrap().test_groups {
             let seed = group.privseed.expect("this test set includes seeds");
-            let Some(public) = group.pubkey.filter(|_| seed.len() == 32) else {
+            let Some(public) = group.pubkey else { continue };
+            if seed.len() != 32 {
                 continue;
-            };
+            }
             let key = key(spec, &seed);
             assert!(key.public_key_der().unwrap().ends_with(&public));
             for test in group.tests {
@@ -169,7 +170,7 @@ fn ml_dsa_from_seeds() {
                     key.verify(algorithm, message_type, message, signature)
                 };
                 let has_empty_context = test.ctx.is_none_or(|context| context.is_empty());
-                if let Some(message) = test.msg.as_ref().filter(|_| has_empty_context) {
+                if has_empty_context && let Some(message) = &test.msg {
                     assert_eq!(verify(MessageType::Raw, message, &test.sig), Ok(true));
                     raw += 1;
                 }
@@ -177,7 +178,10 @@ fn ml_dsa_from_seeds() {
                 assert_eq!(verify(MessageType::ExternalMu, mu, &test.sig), Ok(true));
                 by_mu += 1;
                 // Signing with an external mu is slow, so test only the first few vectors.
-                if let Some(message) = test.msg.as_ref().filter(|_| has_empty_context && by_mu < 4) {
+                if has_empty_context
+                    && by_mu < 4
+                    && let Some(message) = &test.msg
+                {
                     let our_signature = key.sign(algorithm, MessageType::ExternalMu, mu, &entropy);
                     assert_eq!(verify(MessageType::Raw, message, &our_signature.unwrap()), Ok(true));
                     let our_signature = key.sign(algorithm, MessageType::Raw, message, &entropy);

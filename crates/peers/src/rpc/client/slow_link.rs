@@ -22,9 +22,10 @@ pub(super) async fn replace_once_fast(client: Weak<ClientInner>, connection: Wea
     let if_slow = || connection.upgrade().filter(|connection| lock(&connection.pending).round_trip >= SLOW_ROUND_TRIP);
     loop {
         sleep(CHECK_INTERVAL).await;
-        let Some(client) = client.upgrade().filter(|_| if_slow().is_some()) else {
+        let Some(client) = client.upgrade() else { return };
+        if if_slow().is_none() {
             return;
-        };
+        }
         if let Ok(Ok(fast)) = timeout(SLOW_ROUND_TRIP, client.connect()).await
             && let Some(slow) = if_slow()
         {

@@ -104,8 +104,10 @@ impl FaultEffects {
 
     /// Returns the pending rotations whose hold has ended, each with its new material.
     pub(crate) fn released_rotations(&self, state: &State) -> Vec<(KeyRef, MaterialId)> {
-        let held = state.held_rotations().filter(|_| state.has(Feature::HeldRotations));
-        held.filter(|(key, _)| self.rotation_hold(*key).is_none()).collect()
+        if !state.has(Feature::HeldRotations) {
+            return Vec::new();
+        }
+        state.held_rotations().filter(|(key, _)| self.rotation_hold(*key).is_none()).collect()
     }
 
     pub(crate) fn fault_changes(&self) -> FaultChanges {
@@ -132,9 +134,10 @@ impl FaultEffects {
             return Vec::new();
         }
         state.deferrable(to, after, |number, message| {
-            let Some(key) = message.key().filter(|_| !creates_replica(message, to)) else {
+            let Some(key) = message.key() else { return false };
+            if creates_replica(message, to) {
                 return false;
-            };
+            }
             let hold = holds.iter().find(|(hold, _)| hold.covers(key) && number > hold.released_through(to));
             hold.inspect(|(_, fault)| fault.count_effect()).is_some()
         })

@@ -471,7 +471,9 @@ fn undeclared_notes(state: &State, defined: BTreeMap<String, Definition>) -> Vec
             Identity::Role(role) => Some(format!("{}:role/{}", role.account, role.name)),
             _ => None,
         };
-        if let Some(argument) = argument.filter(|_| baseline.is_undefined(&resource)) {
+        if let Some(argument) = argument
+            && baseline.is_undefined(&resource)
+        {
             notes.push(format!("{name} is not in the file; to delete it, run `keyrum identity delete {argument}`"));
             continue;
         }

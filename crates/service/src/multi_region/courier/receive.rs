@@ -130,7 +130,7 @@ impl Replication {
         let sender = from.clone();
         let unwrap = move || replication.unwrap_batch(&sender, &messages);
         let messages = self.world.blocking.run(unwrap).await.map_err(ReceiveError::CannotUnwrap)?;
-        let backlog = backlog.filter(|_| Feature::AtomicIdentities.applies_at(level));
+        let backlog = if Feature::AtomicIdentities.applies_at(level) { backlog } else { None };
         let deliver = command::Deliver { from, after, messages }.with_backlog(backlog);
         match self.log.propose_as_region(deliver).await {
             Ok(events) => {
