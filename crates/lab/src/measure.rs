@@ -35,7 +35,7 @@ use keyrum_types::{KeyState, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::experiment::{Experiment, FaultWindow, LeaderObservation, MemberObservation};
-use crate::scenario::{Component, FaultKind, RecordedFault, StoreFault};
+use crate::scenario::{Component, RecordedFault};
 
 use cleanup::Cleanup;
 use failover::failovers;
@@ -311,12 +311,6 @@ pub(crate) fn elections(experiment: &Experiment) -> Vec<&LeaderObservation> {
 /// Returns whether a fault applies to a Region. All Regions share the key stores.
 pub(crate) fn is_in_region(fault: &FaultWindow, region: &str) -> bool {
     fault.region.as_deref().is_none_or(|faulty| faulty == region) || fault.affects(&[Component::KeyStores])
-}
-
-/// Returns whether a kind of fault makes work take longer without ever stopping it.
-fn is_slowdown(kind: FaultKind) -> bool {
-    use FaultKind::{Bandwidth, Reorder, Repeat, Slow, SlowDisk, Store};
-    matches!(kind, Bandwidth | Reorder | Repeat | Slow | SlowDisk | Store(StoreFault::Slow))
 }
 
 /// Returns whether a multi-Region key has a primary, or has been deleted in all Regions.

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{AFTERMATH_US, LogicalCall, is_slowdown};
+use super::{AFTERMATH_US, LogicalCall};
 use crate::experiment::{Experiment, FaultWindow, LeaderObservation};
 use crate::scenario::{Component, FaultKind, RecordedFault};
 
@@ -89,7 +89,7 @@ pub(super) fn threat(kind: FaultKind, fault: &FaultWindow, leader: Option<&Leade
         Component::Clock => true,
         Component::Process | Component::Disk | Component::Consensus | Component::Members => {
             use FaultKind::{CutPair, Lose, MemberAdded, SecondStart};
-            is_slowdown(kind) || matches!(kind, CutPair | Lose | MemberAdded | SecondStart)
+            kind.is_slowdown() || matches!(kind, CutPair | Lose | MemberAdded | SecondStart)
         }
     };
 

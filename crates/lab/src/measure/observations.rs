@@ -11,12 +11,12 @@ use super::latency::{BRIEF_FAULT_US, Latency, calls_in_faults, calm_calls};
 use super::quorum::leader_kept_quorum;
 use super::timeline::{RegionTimelines, STALL_US, Timeline, timelines};
 use super::{
-    AFTERMATH_US, DEADLINE_US, LogicalCall, Period, has_primary, has_state, is_in_region, is_settled, is_slowdown,
-    measured_period, percent, percentile,
+    AFTERMATH_US, DEADLINE_US, LogicalCall, Period, has_primary, has_state, is_in_region, is_settled, measured_period,
+    percent, percentile,
 };
 use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, is_write};
 use crate::formatting::count;
-use crate::scenario::RecordedFault;
+use crate::scenario::{FaultKind, RecordedFault};
 
 /// Reads, which include cryptographic calls, or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl<'e> Span<'e> {
         let can_block = |fault: &&FaultWindow| {
             fault.skipped.is_none()
                 && self.region.is_none_or(|region| is_in_region(fault, region))
-                && !fault.known_kind().is_some_and(is_slowdown)
+                && !fault.known_kind().is_some_and(FaultKind::is_slowdown)
         };
         let difference_us = |fault: &Period| fault.from_us.abs_diff(from_us) + fault.until_us.abs_diff(until_us);
         let coincides = |fault: &Period| {

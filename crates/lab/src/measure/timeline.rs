@@ -27,7 +27,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AFTERMATH_US, DEADLINE_US, LogicalCall, Period, is_in_region, is_slowdown, percentile, served_shares};
+use super::{AFTERMATH_US, DEADLINE_US, LogicalCall, Period, is_in_region, percentile, served_shares};
 use crate::experiment::{Experiment, LeaderObservation};
 use crate::scenario::{Component, FaultKind, RecordedFault};
 
@@ -139,7 +139,7 @@ impl Context {
     fn may_have_stopped(&self, period: Period) -> bool {
         self.has_fault(Period::new(period.from_us.saturating_sub(AFTERMATH_US), period.until_us), |kind| {
             let is_harmless = matches!(kind, FaultKind::Lag | FaultKind::Hold | FaultKind::TimePasses);
-            !is_slowdown(kind) && !is_harmless && kind.component() != Component::Courier
+            !kind.is_slowdown() && !is_harmless && kind.component() != Component::Courier
         })
     }
 

@@ -154,6 +154,8 @@ struct Descriptor {
     example: Example,
     scope: Scope,
     has_duration: bool,
+    /// Whether the kind makes work take longer without ever stopping it.
+    is_slowdown: bool,
     component: Component,
     /// The fewest nodes per Region.
     nodes_min: u64,
@@ -298,6 +300,11 @@ impl FaultKind {
     /// Returns whether a fault of this kind has a duration, as opposed to being instantaneous.
     pub fn has_duration(self) -> bool {
         self.descriptor().has_duration
+    }
+
+    /// Returns whether a fault of this kind makes work take longer without ever stopping it.
+    pub(crate) fn is_slowdown(self) -> bool {
+        self.descriptor().is_slowdown
     }
 
     /// Checks that the execution mode can inject this kind. The error says why not, and names a mode that can.

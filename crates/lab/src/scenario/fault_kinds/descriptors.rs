@@ -86,363 +86,363 @@ macro_rules! descriptors {
 
 descriptors! {
     Crash {
-        name: "crash", scope: Node, has_duration: true,
+        name: "crash", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("kill us-east-1/follower"),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: ALREADY_STOPPED, ends_sessions: true,
     }
     Blackout {
-        name: "blackout", scope: Region, has_duration: true,
+        name: "blackout", scope: Region, has_duration: true, is_slowdown: false,
         example: Lab("blackout us-east-1", KILL_REGION),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: ALREADY_STOPPED, ends_sessions: true,
     }
     Pause {
-        name: "pause", scope: Node, has_duration: true,
+        name: "pause", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("pause us-east-1/follower"),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlyProcesses(CANNOT_PAUSE), why_no_effect: ALREADY_STOPPED, ends_sessions: false,
     }
     LostWrites {
-        name: "lost-writes", scope: Node, has_duration: true,
+        name: "lost-writes", scope: Node, has_duration: true, is_slowdown: false,
         example: Lab("lost-writes us-east-1/follower", NO_POWER),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED, ends_sessions: true,
     }
     TornWrites {
-        name: "torn-writes", scope: Node, has_duration: true,
+        name: "torn-writes", scope: Node, has_duration: true, is_slowdown: false,
         example: Lab("torn-writes us-east-1/follower", NO_POWER),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: WithPowerLoss, why_no_effect: NOTHING_UNSYNCED, ends_sessions: true,
     }
     SyncFails {
-        name: "sync-fails", scope: Node, has_duration: true,
+        name: "sync-fails", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("sync-fails us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_WRITE, ends_sessions: true,
     }
     DiskFull {
-        name: "disk-full", scope: Node, has_duration: true,
+        name: "disk-full", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("disk-full us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_WRITE, ends_sessions: true,
     }
     SlowDisk {
-        name: "slow-disk", scope: Node, has_duration: true,
+        name: "slow-disk", scope: Node, has_duration: true, is_slowdown: true,
         example: Command("slow-disk 50ms us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_WRITE, ends_sessions: false,
     }
     BitFlip {
-        name: "bit-flip", scope: Node, has_duration: true,
+        name: "bit-flip", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("flip us-east-1/follower"),
         component: Disk, nodes_min: 3, adds_node: true, random: Always,
         modes: Both, why_no_effect: DAMAGE_UNREAD, ends_sessions: true,
     }
     Tear {
-        name: "tear", scope: Node, has_duration: true,
+        name: "tear", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("tear us-east-1/follower"),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
         modes: OnlyProcesses(CANNOT_TEAR), why_no_effect: NOT_DAMAGED, ends_sessions: true,
     }
     OldDisk {
-        name: "old-disk", scope: Node, has_duration: true,
+        name: "old-disk", scope: Node, has_duration: true, is_slowdown: false,
         example: Lab("old-disk us-east-1/follower", REAL_DIRECTORY),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
         modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED, ends_sessions: true,
     }
     LostDisk {
-        name: "lost-disk", scope: Node, has_duration: true,
+        name: "lost-disk", scope: Node, has_duration: true, is_slowdown: false,
         example: Lab("lost-disk us-east-1/follower", REAL_DIRECTORY),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
         modes: OnlySimulation(REAL_DIRECTORY), why_no_effect: NOT_DAMAGED, ends_sessions: true,
     }
     Isolate {
-        name: "isolate", scope: Node, has_duration: true,
+        name: "isolate", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1/follower"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     OneWay {
-        name: "one-way", scope: Node, has_duration: true,
+        name: "one-way", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1/follower --direction in"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Halves {
-        name: "halves", scope: Region, has_duration: true,
+        name: "halves", scope: Region, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1 --shape halves"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Minority {
-        name: "minority", scope: Node, has_duration: true,
+        name: "minority", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1 --shape minority"),
         component: Consensus, nodes_min: 3, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Bridge {
-        name: "bridge", scope: Node, has_duration: true,
+        name: "bridge", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1 --shape bridge"),
         component: Consensus, nodes_min: 3, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Ring {
-        name: "ring", scope: Region, has_duration: true,
+        name: "ring", scope: Region, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1 --shape ring"),
         component: Consensus, nodes_min: 4, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     CutPair {
-        name: "cut-pair", scope: Node, has_duration: true,
+        name: "cut-pair", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1/leader us-east-1/follower"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     CutClient {
-        name: "cut-client", scope: Node, has_duration: true,
+        name: "cut-client", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1/leader --clients"),
         component: Api, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_CLIENT, ends_sessions: false,
     }
     Stall {
-        name: "stall", scope: Node, has_duration: true,
+        name: "stall", scope: Node, has_duration: true, is_slowdown: false,
         example: Lab("stall us-east-1/follower", TWO_CUTS),
         component: Process, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Slow {
-        name: "slow", scope: Node, has_duration: true,
+        name: "slow", scope: Node, has_duration: true, is_slowdown: true,
         example: Command("delay 50ms us-east-1/follower --jitter 10ms"),
         component: Consensus, nodes_min: 2, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Lose {
-        name: "lose", scope: Links, has_duration: true,
+        name: "lose", scope: Links, has_duration: true, is_slowdown: false,
         example: Command("lose 50% us-east-1/follower"),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Repeat {
-        name: "repeat", scope: Links, has_duration: true,
+        name: "repeat", scope: Links, has_duration: true, is_slowdown: true,
         example: Lab("repeat us-east-1/follower --percent 50", TCP_ORDERS),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Reorder {
-        name: "reorder", scope: Links, has_duration: true,
+        name: "reorder", scope: Links, has_duration: true, is_slowdown: true,
         example: Lab("reorder us-east-1/follower --percent 50", TCP_ORDERS),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(TCP_ORDERS), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Bandwidth {
-        name: "bandwidth", scope: Links, has_duration: true,
+        name: "bandwidth", scope: Links, has_duration: true, is_slowdown: true,
         example: Command("bandwidth 64kbit us-east-1/follower"),
         component: Consensus, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Sever {
-        name: "sever", scope: Region, has_duration: true,
+        name: "sever", scope: Region, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1 eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     CutCourier {
-        name: "cut-courier", scope: Node, has_duration: true,
+        name: "cut-courier", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("cut us-east-1/leader eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Delay {
-        name: "delay", scope: Region, has_duration: true,
+        name: "delay", scope: Region, has_duration: true, is_slowdown: false,
         example: Lab("stall eu-west-1", TWO_CUTS),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Distant {
-        name: "distant", scope: Region, has_duration: true,
+        name: "distant", scope: Region, has_duration: true, is_slowdown: false,
         example: Command("delay 50ms us-east-1 eu-west-1"),
         component: Courier, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     ClockOff {
-        name: "clock-off", scope: Node, has_duration: true,
+        name: "clock-off", scope: Node, has_duration: true, is_slowdown: false,
         example: Lab("clock-off us-east-1/leader --by 20s", SYSTEM_CLOCK),
         component: Clock, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD, ends_sessions: false,
     }
     ClockJump {
-        name: "clock-jump", scope: Node, has_duration: true,
+        name: "clock-jump", scope: Node, has_duration: true, is_slowdown: false,
         example: Lab("clock-jump us-east-1/leader --by 5s", SYSTEM_CLOCK),
         component: Clock, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD, ends_sessions: false,
     }
     MemberAdded {
-        name: "member-added", scope: Region, has_duration: false,
+        name: "member-added", scope: Region, has_duration: false, is_slowdown: false,
         example: Lab("member-added us-east-1", CLUSTER_COMMAND),
         component: Members, nodes_min: 1, adds_node: true, random: Always,
         modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE, ends_sessions: false,
     }
     // The node stops, and a later node may get its ID.
     MemberRemoved {
-        name: "member-removed", scope: Node, has_duration: false,
+        name: "member-removed", scope: Node, has_duration: false, is_slowdown: false,
         example: Lab("member-removed us-east-1/follower", CLUSTER_COMMAND),
         component: Members, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_MEMBERSHIP_CHANGE, ends_sessions: true,
     }
     SnapshotNow {
-        name: "snapshot-now", scope: Node, has_duration: false,
+        name: "snapshot-now", scope: Node, has_duration: false, is_slowdown: false,
         example: Lab("snapshot-now us-east-1/leader", NO_SNAPSHOT_CONTROL),
         component: Snapshots, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_RUNNING, ends_sessions: false,
     }
     PurgeNow {
-        name: "purge-now", scope: Node, has_duration: false,
+        name: "purge-now", scope: Node, has_duration: false, is_slowdown: false,
         example: Lab("purge-now us-east-1/leader", NO_SNAPSHOT_CONTROL),
         component: Snapshots, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(NO_SNAPSHOT_CONTROL), why_no_effect: NOT_PURGED, ends_sessions: false,
     }
     TimePasses {
-        name: "time-passes", scope: Region, has_duration: false,
+        name: "time-passes", scope: Region, has_duration: false, is_slowdown: false,
         example: Lab("time-passes us-east-1 --by 8d", CLOCK_COMMAND),
         component: Clock, nodes_min: 1, adds_node: false, random: Always,
         modes: Both, why_no_effect: NO_LEADER, ends_sessions: false,
     }
     DomainKeyTurns {
-        name: "domain-key-turns", scope: Region, has_duration: false,
+        name: "domain-key-turns", scope: Region, has_duration: false, is_slowdown: false,
         example: Lab("domain-key-turns us-east-1", MANUAL_ROTATION),
         component: DomainKey, nodes_min: 1, adds_node: false, random: Always,
         modes: OnlySimulation(MANUAL_ROTATION), why_no_effect: NO_LEADER, ends_sessions: false,
     }
     Answer {
-        name: "answer", scope: Region, has_duration: true,
+        name: "answer", scope: Region, has_duration: true, is_slowdown: false,
         example: Command("answer ThrottlingException CreateKey"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
         modes: Both, why_no_effect: NO_REQUEST, ends_sessions: false,
     }
     Outage {
-        name: "outage", scope: Region, has_duration: true,
+        name: "outage", scope: Region, has_duration: true, is_slowdown: false,
         example: Command("outage us-east-1 --mode unavailable"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
         modes: Both, why_no_effect: NO_REQUEST, ends_sessions: false,
     }
     ClockDrift {
-        name: "clock-drift", scope: Node, has_duration: true,
+        name: "clock-drift", scope: Node, has_duration: true, is_slowdown: false,
         example: Lab("clock-drift us-east-1/leader --by 5s --for 2s", SYSTEM_CLOCK),
         component: Clock, nodes_min: 2, adds_node: false, random: Never,
         modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD, ends_sessions: false,
     }
     ClockRate {
-        name: "clock-rate", scope: Node, has_duration: true,
+        name: "clock-rate", scope: Node, has_duration: true, is_slowdown: false,
         example: Lab("clock-rate us-east-1/leader --speed 0.9", SYSTEM_CLOCK),
         component: Clock, nodes_min: 2, adds_node: false, random: Never,
         modes: OnlySimulation(SYSTEM_CLOCK), why_no_effect: CLOCK_UNREAD, ends_sessions: false,
     }
     HalfOpen {
-        name: "half-open", scope: Node, has_duration: false,
+        name: "half-open", scope: Node, has_duration: false, is_slowdown: false,
         example: Lab("half-open us-east-1/follower", TCP_RETRANSMITS),
         component: Consensus, nodes_min: 2, adds_node: false, random: Never,
         modes: OnlySimulation(TCP_RETRANSMITS), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     SecondStart {
-        name: "second-start", scope: Node, has_duration: false,
+        name: "second-start", scope: Node, has_duration: false, is_slowdown: false,
         example: Lab("second-start us-east-1/follower", ONE_PROCESS),
         component: Disk, nodes_min: 1, adds_node: false, random: Never,
         modes: OnlySimulation(ONE_PROCESS), why_no_effect: NOT_RUNNING, ends_sessions: false,
     }
     Away {
-        name: "away", scope: Region, has_duration: true,
+        name: "away", scope: Region, has_duration: true, is_slowdown: false,
         example: Lab("away eu-west-1 --days 8 --for 2s", COMBINED_FAULT),
         component: Courier, nodes_min: 1, adds_node: false, random: Never,
         modes: OnlySimulation(COMBINED_FAULT), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     CertificatesEnd {
-        name: "certificates-end", scope: Region, has_duration: true,
+        name: "certificates-end", scope: Region, has_duration: true, is_slowdown: false,
         example: Lab("certificates-end us-east-1", LONG_CERTIFICATES),
         component: Consensus, nodes_min: 2, adds_node: false, random: Never,
         modes: OnlySimulation(LONG_CERTIFICATES), why_no_effect: NO_MESSAGE, ends_sessions: false,
     }
     Store(Slow) {
-        name: "store-slow", scope: Cluster, has_duration: true,
+        name: "store-slow", scope: Cluster, has_duration: true, is_slowdown: true,
         example: Command("store-slow 100ms"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Refuses) {
-        name: "store-refuses", scope: Cluster, has_duration: true,
+        name: "store-refuses", scope: Cluster, has_duration: true, is_slowdown: false,
         example: Command("store-refuses"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Garbage) {
-        name: "store-garbage", scope: Cluster, has_duration: true,
+        name: "store-garbage", scope: Cluster, has_duration: true, is_slowdown: false,
         example: Command("store-garbage"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(WrongIntegrity) {
-        name: "store-wrong-integrity", scope: Cluster, has_duration: true,
+        name: "store-wrong-integrity", scope: Cluster, has_duration: true, is_slowdown: false,
         example: Command("store-wrong-integrity"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Forgets) {
-        name: "store-forgets", scope: Cluster, has_duration: true,
+        name: "store-forgets", scope: Cluster, has_duration: true, is_slowdown: false,
         example: Command("store-forgets"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Rotates) {
-        name: "store-rotates", scope: Cluster, has_duration: true,
+        name: "store-rotates", scope: Cluster, has_duration: true, is_slowdown: false,
         example: Command("store-rotates"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(LocksOut) {
-        name: "store-locks-out", scope: Cluster, has_duration: true,
+        name: "store-locks-out", scope: Cluster, has_duration: true, is_slowdown: false,
         example: Command("store-locks-out"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     Store(Dies) {
-        name: "store-dies", scope: Cluster, has_duration: true,
+        name: "store-dies", scope: Cluster, has_duration: true, is_slowdown: false,
         example: Command("store-dies"),
         component: KeyStores, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_STORE_REQUEST, ends_sessions: false,
     }
     // A lag serves the Region's newest state of its start. Afterwards, a propagation delay may serve an older one.
     Lag {
-        name: "lag", scope: Region, has_duration: true,
+        name: "lag", scope: Region, has_duration: true, is_slowdown: false,
         example: Command("lag us-east-1"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
         modes: Both, why_no_effect: NO_LAGGING_READ, ends_sessions: true,
     }
     Hold {
-        name: "hold", scope: Cluster, has_duration: true,
+        name: "hold", scope: Cluster, has_duration: true, is_slowdown: false,
         example: Command("hold"),
         component: Api, nodes_min: 1, adds_node: false, random: Never,
         modes: Both, why_no_effect: NOTHING_HELD, ends_sessions: false,
     }
     ReadFails {
-        name: "read-fails", scope: Node, has_duration: true,
+        name: "read-fails", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("read-fails us-east-1/leader"),
         component: Disk, nodes_min: 1, adds_node: false, random: Never,
         modes: OnlyProcesses(CANNOT_FAIL_READS), why_no_effect: NO_READ, ends_sessions: true,
     }
     HungDisk {
-        name: "hung-disk", scope: Node, has_duration: true,
+        name: "hung-disk", scope: Node, has_duration: true, is_slowdown: false,
         example: Command("hung-disk us-east-1/follower"),
         component: Disk, nodes_min: 1, adds_node: false, random: IfListed,
         modes: Both, why_no_effect: NO_WRITE, ends_sessions: false,
     }
     FilesDeleted {
-        name: "files-deleted", scope: Node, has_duration: false,
+        name: "files-deleted", scope: Node, has_duration: false, is_slowdown: false,
         example: Lab("files-deleted us-east-1/follower", OPEN_FILES),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
         modes: OnlySimulation(OPEN_FILES), why_no_effect: NO_SUCH_FILE, ends_sessions: true,
     }
     BitRot {
-        name: "bit-rot", scope: Node, has_duration: false,
+        name: "bit-rot", scope: Node, has_duration: false, is_slowdown: false,
         example: Lab("bit-rot us-east-1/follower", OPEN_FILES),
         component: Disk, nodes_min: 3, adds_node: true, random: IfListed,
         modes: OnlySimulation(OPEN_FILES), why_no_effect: NO_SUCH_FILE, ends_sessions: true,
