@@ -9,7 +9,7 @@
 //!   admitted, the one with the lowest ID initializes the group.
 //!
 //!   An existing group therefore proves that every initial member was admitted. If such a member finds a group but has
-//!   neither data nor that record, it has lost its data, no matter which peers are down.
+//!   neither data nor that marker, it has lost its data, no matter which peers are down.
 //!
 //!   Nodes that were restored from a backup also hold no election until all of them are admitted. Otherwise, a node
 //!   that lost its disk and was set up from the backup again could not tell that it may have voted since.

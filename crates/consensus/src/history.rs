@@ -20,7 +20,7 @@ use keyrum_store::LogRow;
 use keyrum_types::{AccountId, LogIndex, NodeId, UnixMillis, byte_string};
 use serde::{Deserialize, Serialize};
 
-/// The history's record of one applied command and its events.
+/// The history's entry for one applied command and its events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryEntry {
     /// The entry's position in the Region's log.

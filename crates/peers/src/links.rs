@@ -77,7 +77,7 @@ pub enum Purpose {
     Courier,
 }
 
-/// The peer handshake, which is the first record in each direction.
+/// The peer handshake, which is the first value in each direction.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Handshake {
     cluster_id: String,

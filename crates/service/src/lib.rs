@@ -170,7 +170,7 @@ pub struct RequestContext {
     pub retry: Option<Arc<Retry>>,
     /// How recent the state that the request reads must be.
     pub mode: ReadMode,
-    /// The request ID, as the bytes of a UUID. A key's last-use record refers to it.
+    /// The request ID, as the bytes of a UUID. A key's last use refers to it.
     pub request_id: [u8; 16],
     /// Collects details for the request's audit record.
     pub trace: AuditTrace,
@@ -380,7 +380,7 @@ impl Operations {
         &self.key_stores
     }
 
-    /// Returns the part that records the last uses of keys.
+    /// Returns the component that records the last uses of keys.
     pub fn uses(&self) -> &Arc<UseRecorder> {
         &self.uses
     }

@@ -321,7 +321,7 @@ impl LogClient {
         Ok(self.group.read(ReadMode::Linearizable).await?)
     }
 
-    /// Stores or removes entries of the record of stacks, each by its ARN, in as many log entries as they need.
+    /// Stores or removes entries of the stacks' inventory, each by its ARN, in as many log entries as they need.
     pub(crate) async fn record_stack_entries(
         &self,
         changes: Vec<(String, Option<StackResource>)>,

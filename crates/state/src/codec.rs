@@ -1,7 +1,7 @@
-//! Encodes and decodes every value that the state machine stores or sends. A record is a one-byte format version
-//! followed by bincode.
+//! Encodes and decodes every value that the state machine stores or sends. An encoded value is a one-byte format
+//! version followed by bincode.
 //!
-//! Bincode identifies fields and variants by position, so a serialized type may be extended only at its end. Records
+//! Bincode identifies fields and variants by position, so a serialized type may be extended only at its end. Values
 //! have no checksum; the code that stores or sends the bytes adds one.
 
 pub(crate) mod encoding;
@@ -22,18 +22,18 @@ pub use self::snapshot::{StateDecoder, StateOutline, encode_state};
 /// Builds that support only feature level 1 cannot read this format, so it is written only in Regions above that level.
 const FORMAT_VERSION_WITH_DETAILS: u8 = 2;
 
-/// An error in decoding a record or a snapshot.
+/// An error in decoding a value or a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// The input is empty, so it does not even have a format version.
     #[error("the encoded state machine record is empty")]
     Empty,
-    /// The record has a format version that this build cannot read.
+    /// The value has a format version that this build cannot read.
     #[error(
         "the encoded state machine record has format version {version}, but this build reads version {FORMAT_VERSION}"
     )]
     UnknownVersion {
-        /// The record's format version.
+        /// The value's format version.
         version: u8,
     },
     /// The bytes are not a valid encoding of the expected type.
@@ -42,7 +42,7 @@ pub enum CodecError {
         /// The decoder's error message.
         reason: String,
     },
-    /// The input continues after the end of the record.
+    /// The input continues after the end of the value.
     #[error("{bytes} unexpected bytes after the end of a state machine record")]
     TrailingBytes {
         /// The number of extra bytes.
@@ -64,11 +64,11 @@ pub enum CodecError {
     },
 }
 
-/// Encodes a record, preceded by [`FORMAT_VERSION`].
-pub(crate) fn encode<T: Serialize>(record: &T) -> Vec<u8> {
+/// Encodes a value, preceded by [`FORMAT_VERSION`].
+pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(512);
     bytes.push(FORMAT_VERSION);
-    append(&mut bytes, record);
+    append(&mut bytes, value);
     bytes
 }
 
@@ -86,11 +86,11 @@ fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), CodecE
     binary::decode_prefix(bytes).map_err(|reason| CodecError::Malformed { reason })
 }
 
-/// Decodes a record that [`encode`] produced.
+/// Decodes a value that [`encode`] produced.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let (record, rest) = decode_prefix(strip_version(bytes)?)?;
+    let (value, rest) = decode_prefix(strip_version(bytes)?)?;
     match rest.len() {
-        0 => Ok(record),
+        0 => Ok(value),
         bytes => Err(CodecError::TrailingBytes { bytes }),
     }
 }

@@ -1,4 +1,4 @@
-//! A node's record of its group's leader, and of its own part in elections.
+//! What a node knows of its group's leader, and of its own role in elections.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -49,12 +49,12 @@ impl Leadership {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// Returns the record of this node's contact with leaders.
+    /// Returns the tracker of this node's contact with leaders.
     pub(crate) fn contact(&self) -> &LeaderContact {
         &self.contact
     }
 
-    /// Returns the record of the node that this node votes for or follows.
+    /// Returns the tracker of the node that this node votes for or follows.
     pub(crate) fn votes(&self) -> &VoteTracker {
         &self.votes
     }

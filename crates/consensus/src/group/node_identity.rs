@@ -2,7 +2,7 @@
 //!
 //! A request ID consists of the node ID, the node's *start number* (`boot`) and a counter. The start number
 //! distinguishes one run of the node from the next. It is the current time in milliseconds, or above the previous start
-//! number if the clock is behind that. Using the time keeps request IDs unique even if the disk has lost the record of
+//! number if the clock is behind that. Using the time keeps request IDs unique even if the disk has lost
 //! earlier starts.
 
 use std::sync::Mutex;
@@ -15,9 +15,9 @@ use keyrum_types::{NodeId, Region, UnixMillis};
 
 use crate::group::config::{GroupConfig, StartError};
 
-/// The key of the store's record of its owner.
+/// The key of the stored name of the store's owner.
 const OWNER_KEY: &str = "identity";
-/// The key of the store's record of the last start number.
+/// The key of the stored last start number.
 const START_NUMBER_KEY: &str = "boot";
 
 /// Returns the text that identifies a store's owner, both on disk and in errors.

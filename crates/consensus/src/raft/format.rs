@@ -31,12 +31,12 @@ pub(crate) trait Format: Sized {
 /// The serialized layout of `T`.
 type Layout<T> = <T as Format>::Layout;
 
-/// Encodes a value as a versioned record.
+/// Encodes a value with its format version.
 pub(crate) fn encode<T: Format>(value: &T) -> Vec<u8> {
     codec::encode(&value.to_layout())
 }
 
-/// Decodes a record written by [`encode`].
+/// Decodes a value written by [`encode`].
 pub(crate) fn decode<T: Format>(bytes: &[u8]) -> Result<T, CodecError> {
     T::from_layout(codec::decode(bytes)?)
 }

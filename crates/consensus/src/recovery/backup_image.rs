@@ -101,8 +101,8 @@ impl StateImage {
         Self { summary: StateSummary::of(state, index), chunks: encode_state(state).collect() }
     }
 
-    /// Returns this image with a record of log loss: the state may lack writes that the Regions in `others` have seen.
-    /// A recovery from quorum loss writes the same record.
+    /// Returns this image with a log loss recorded: the state may lack writes that the Regions in `others` have seen.
+    /// A recovery from quorum loss records the same.
     pub fn with_log_loss(&self, region: &Region, others: BTreeSet<Region>) -> Result<Self, String> {
         let mut state = self.decode(region)?;
         for command in log_loss_commands(others) {

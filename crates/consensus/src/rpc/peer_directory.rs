@@ -24,7 +24,7 @@ use crate::snapshot::transfer_tracker::SnapshotTransferTracker;
 pub(crate) struct FollowerAcks(Mutex<BTreeMap<NodeId, (u64, LogIndex)>>);
 
 impl FollowerAcks {
-    /// Records that a follower acknowledged the log through `id` in `term`. The record never moves backwards.
+    /// Records that a follower acknowledged the log through `id` in `term`. The position never moves backwards.
     pub(crate) fn record(&self, node: NodeId, term: u64, id: Option<LogId>) {
         let Some(id) = id else { return };
         let mut all = lock(&self.0);

@@ -1,6 +1,6 @@
 //! The framing of RPC requests and responses on a connection.
 //!
-//! A frame consists of its length (u32), the request's number (u64), a kind (u8) and a record. A response carries the
+//! A frame consists of its length (u32), the request's number (u64), a kind (u8) and a body. A response carries the
 //! number of its request, so responses may arrive in any order.
 //!
 //! One length-prefixed frame per message is the simplest protocol that supports multiplexing, and unlike HTTP or gRPC
@@ -61,9 +61,9 @@ pub(crate) async fn write_frames(mut writer: WriteHalf<BoxStream>, mut frames: m
     let _ = writer.shutdown().await;
 }
 
-/// Encodes a record as a complete frame.
-pub(crate) fn frame<T: Serialize>(number: u64, kind: u8, record: &T) -> Vec<u8> {
-    finish_frame(codec::encode_frame(frame_header(number, kind), record))
+/// Encodes a body as a complete frame.
+pub(crate) fn frame<T: Serialize>(number: u64, kind: u8, body: &T) -> Vec<u8> {
+    finish_frame(codec::encode_frame(frame_header(number, kind), body))
 }
 
 /// Returns the header of a new frame. After appending the body, call [`finish_frame`] to fill in the length.
@@ -77,7 +77,7 @@ pub(crate) fn frame_header(number: u64, kind: u8) -> Vec<u8> {
 
 /// Fills in the length of a frame whose body is complete.
 pub(crate) fn finish_frame(mut frame: Vec<u8>) -> Vec<u8> {
-    let length = u32::try_from(frame.len() - LENGTH_BYTES).expect("records are far smaller than 4 GiB");
+    let length = u32::try_from(frame.len() - LENGTH_BYTES).expect("frames are far smaller than 4 GiB");
     frame[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
     frame
 }

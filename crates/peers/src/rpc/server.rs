@@ -110,7 +110,7 @@ async fn serve_calls<H: RpcHandler>(
 /// Executes the request with this number, and queues its response in `frames`.
 async fn respond(number: u64, execution: BoxFuture<'static, Result<Vec<u8>, String>>, frames: mpsc::Sender<Vec<u8>>) {
     let (kind, body) = match execution.await {
-        Ok(record) => (RESPONSE, record),
+        Ok(response) => (RESPONSE, response),
         Err(reason) => (FAILURE, reason.into_bytes()),
     };
 

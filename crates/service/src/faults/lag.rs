@@ -100,7 +100,7 @@ impl FaultEffects {
         }
     }
 
-    /// Returns the error of a call that the stale state has rejected, and notes that for the call's record.
+    /// Returns the error of a call that the stale state has rejected, and notes that for the call log.
     pub(crate) fn stale_rejection(&self, refusal: Refusal) -> ServiceError {
         note_view(if self.is_lagging() { UsedView::Lag } else { UsedView::Read(ReadMode::Eventual) });
         refusal.into()

@@ -19,7 +19,7 @@ pub(crate) struct IdentityReads<'s> {
 }
 
 impl<'s> IdentityReads<'s> {
-    /// Continues the record `revisions` on `state`.
+    /// Continues to collect `revisions`, on `state`.
     pub(crate) fn new(state: &'s State, revisions: Vec<(IdentityName, u64)>) -> Self {
         Self { state, revisions }
     }
@@ -32,12 +32,12 @@ impl<'s> IdentityReads<'s> {
         self.state.region()
     }
 
-    /// Returns the feature level. It only rises, so it needs no record.
+    /// Returns the feature level. It only rises, so it need not be recorded.
     pub(crate) fn feature_level(&self) -> u32 {
         self.state.feature_level()
     }
 
-    /// Checks whether a name falls back to a root user. Every view checks that itself, so it needs no record.
+    /// Checks whether a name falls back to a root user. Every view checks that itself, so it is not recorded.
     pub(crate) fn fallback(&self, claimed: ClaimedName<'_>, enforcement: Enforcement) -> Result<(), NoFallback> {
         self.state.fallback(claimed, enforcement)
     }

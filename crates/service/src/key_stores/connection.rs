@@ -241,7 +241,7 @@ impl KeyStoreClients {
             keys.map(|(key, _)| (key, state.key_store_of(key).cloned())).collect()
         };
 
-        // Each key leaves the queue, with a record of whether it was destroyed.
+        // Each key leaves the queue, with a report of whether it was destroyed.
         let mut ended = Vec::new();
         for (key, store) in orphaned {
             let destroyed = match store {

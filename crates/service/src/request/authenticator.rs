@@ -1,7 +1,7 @@
 //! Builds a request's caller from one state, without waiting, and records the identities that this took.
 //!
-//! The state is normally the node's own, so the result is only a guess. `LogClient` checks the record against the state
-//! that decides the request, and the endpoint repeats a rejection on the latest state before it reports it.
+//! The state is normally the node's own, so the result is only a guess. `LogClient` checks their revisions against the
+//! state that decides the request, and the endpoint repeats a rejection on the latest state before it reports it.
 
 use std::cell::RefCell;
 use std::sync::Arc;

@@ -162,7 +162,7 @@ fn source_account(state: &State, caller: &Caller) -> Option<AccountId> {
     caller.conditions.get(SOURCE_ACCOUNT)?.first()?.parse().ok()
 }
 
-/// Returns the `organization` of a declared account, which takes precedence over the organization's own record.
+/// Returns the `organization` of a declared account, which takes precedence over the organization's own definition.
 fn declared_organization(state: &State, account: AccountId) -> Option<&str> {
     state.account(account)?.organization.as_deref()
 }

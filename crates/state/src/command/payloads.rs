@@ -567,7 +567,7 @@ pub struct CompleteRotations {
 /// Records which resources belong to CloudFormation stacks. Internal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordStackResources {
-    /// Each resource's ARN with its record, or with `None` if it no longer belongs to a stack.
+    /// Each resource's ARN with its entry, or with `None` if it no longer belongs to a stack.
     pub changes: Vec<(String, Option<StackResource>)>,
 }
 

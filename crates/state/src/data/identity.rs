@@ -281,7 +281,7 @@ impl Identity {
     }
 
     /// Returns the ID that distinguishes a user, role or group from a later one with the same name, and by which
-    /// other records refer to it.
+    /// other rows refer to it.
     pub fn unique_id(&self) -> Option<&str> {
         match self {
             Self::User(user) => Some(&user.id),
@@ -512,5 +512,5 @@ pub struct IdentityReplicationState {
     pub subscribers: BTreeSet<Region>,
 }
 
-/// An identity record that copies of the state can share.
+/// An identity row that copies of the state can share.
 pub(crate) type SharedIdentity = Arc<IdentityRow>;

@@ -1,4 +1,4 @@
-//! The record of a key's last use.
+//! When and how a key was last used.
 
 use keyrum_types::{CryptographicOperation, UnixMillis};
 use serde::{Deserialize, Serialize};

@@ -141,7 +141,7 @@ impl Organization {
         self.targets_of(number).any(|target| target.starts_with("ou-"))
     }
 
-    /// Returns a warning for each reason why this record may deny less than its author expects.
+    /// Returns a warning for each reason why this organization may deny less than its author expects.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let attached = BTreeSet::from_iter(self.attachments.values().flatten());
@@ -162,7 +162,7 @@ impl Organization {
         warnings
     }
 
-    /// Fails, with a description, if the `organization` that an account has `declared` contradicts this record.
+    /// Fails, with a description, if the `organization` that an account has `declared` contradicts this one.
     pub fn check_membership(&self, account: AccountId, declared: Option<&str>) -> Result<(), String> {
         let Some(declared) = declared else {
             return Ok(());
@@ -185,7 +185,7 @@ impl Organization {
         Err(format!("the account {account} has organization = {}, but {} {place}", Quoted(declared), self.id))
     }
 
-    /// Fails, with a description, if the record exceeds [`ORGANIZATION_BYTES_MAX`].
+    /// Fails, with a description, if the organization exceeds [`ORGANIZATION_BYTES_MAX`].
     pub fn check_size(&self) -> Result<(), String> {
         let bytes = self.size_bytes();
         if bytes > ORGANIZATION_BYTES_MAX {
@@ -196,7 +196,7 @@ impl Organization {
         Ok(())
     }
 
-    /// Returns about how many bytes the record takes in a log entry or a message.
+    /// Returns about how many bytes the organization takes in a log entry or a message.
     pub fn size_bytes(&self) -> usize {
         let units = self.members.values().flatten().flatten().map(String::len);
         let policies = self.policies.iter().map(|it| it.name.len() + it.arn.len() + it.document.text().len());

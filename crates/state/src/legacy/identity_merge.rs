@@ -55,7 +55,7 @@ fn merge_one(state: &State, from: &Region, theirs: &IdentityUpdate) -> Option<(I
     let name = theirs.name.lowercased();
     let own = state.identity_update(&name);
     let (own_revision, own) = own.map_or((0, None), |own| (own.revision, own.identity));
-    // The record of this Region's log loss, if `from` may hold lost changes, and the edits made here since that loss.
+    // This Region's log loss, if `from` may hold lost changes, and the edits made here since that loss.
     let loss = state.log_loss().filter(|loss| loss.sent.contains_key(from));
     let edits = loss.and_then(|loss| loss.edits.get(&name));
     // The newest revision from before the loss that this Region's version includes.

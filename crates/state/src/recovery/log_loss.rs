@@ -6,9 +6,9 @@
 //! other Regions have already seen. New writes would hide the loss, and overwrite revocations that only those Regions
 //! still have.
 //!
-//! Such a Region therefore first records its loss. The record keeps the last surviving message number for each other
+//! Such a Region therefore first records its loss. That row keeps the last surviving message number for each other
 //! Region, so the loss stays detectable however much is written afterwards. While it exists, identities cannot be changed.
-//! Below [`Feature::SingleIdentityHistory`] they can, and the record lists the changes for `legacy::identity_merge`.
+//! Below [`Feature::SingleIdentityHistory`] they can, and the row lists the changes for `legacy::identity_merge`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::{Command, Feature, State, command};
 pub const REVISIONS_SKIPPED: u64 = 1 << 40;
 
 /// Returns the commands that record a loss with respect to the Regions `others`, and then raise the feature level to
-/// the one that supports the record. Apply them to a log or a state that no running node is using.
+/// the one that supports tracking it. Apply them to a log or a state that no running node is using.
 pub fn log_loss_commands(others: BTreeSet<Region>) -> Vec<Command> {
     if planted::is(Bug::LogLossUnrecorded) {
         return Vec::new();
@@ -56,7 +56,7 @@ pub(crate) fn resolve(state: &mut State, other: &Region) {
     edit(state, |loss| _ = loss.sent.remove(other));
 }
 
-/// Modifies the record of the loss, if there is one. Removes the record once it lists no Region.
+/// Modifies the row of the loss, if there is one. Removes the row once it lists no Region.
 pub(crate) fn edit(state: &mut State, change: impl FnOnce(&mut LogLoss)) {
     let Some(mut loss) = state.log_loss().cloned() else {
         return;

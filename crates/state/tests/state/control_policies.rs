@@ -116,7 +116,7 @@ fn a_denial_reveals_nothing_to_outsiders() {
     }
 }
 
-/// Catches an account whose own `organization` may contradict the record, and one that agrees but is rejected.
+/// Catches an account whose own `organization` may contradict the organization, and one that agrees but is rejected.
 #[test]
 fn an_account_must_agree_with_the_organization() {
     let state = state_after(&["PutIdentity organization"]);

@@ -1,8 +1,8 @@
 //! Replays stored logs, which every later build must replay to the same outcomes and the same state.
 //!
 //! `golden/log-v1.bin` is a log in the first format. `log-identities.bin` and `log-domain-key.bin` cover later
-//! features. Each file has the final state's digest in 16 bytes, and then records that alternate between a proposal and
-//! its result. A record is a four-byte length followed by that many bytes. All numbers are little-endian.
+//! features. Each file has the final state's digest in 16 bytes, and then values that alternate between a proposal and
+//! its result. A value is a four-byte length followed by that many bytes. All numbers are little-endian.
 //!
 //! These files are never regenerated together with other golden files. `KEYRUM_UPDATE_GOLDEN=log-v1` writes that one
 //! file, and a file that has been released must not be written again. A new format gets its own file.
@@ -58,9 +58,9 @@ fn generate_log(first: Action, count: usize, kinds: std::ops::Range<u8>) -> Vec<
 fn encode_log(state: &State, log: &[(Proposal, Applied)]) -> Vec<u8> {
     let mut bytes = state.digest().0.to_le_bytes().to_vec();
     for (proposal, applied) in log {
-        for record in [encode_proposal(proposal), encode_applied(applied)] {
-            bytes.extend((record.len() as u32).to_le_bytes());
-            bytes.extend(record);
+        for value in [encode_proposal(proposal), encode_applied(applied)] {
+            bytes.extend((value.len() as u32).to_le_bytes());
+            bytes.extend(value);
         }
     }
     bytes
@@ -74,8 +74,8 @@ fn replay(name: &str) -> (BTreeSet<&'static str>, BTreeSet<&'static str>, usize)
     let mut state = new_state();
     let mut commands = BTreeSet::new();
     let mut events = BTreeSet::new();
-    let records = records(rest);
-    for (index, [proposal, applied]) in records.as_chunks().0.iter().enumerate() {
+    let values = values(rest);
+    for (index, [proposal, applied]) in values.as_chunks().0.iter().enumerate() {
         let proposal = decode_proposal(proposal).unwrap();
         let expected = decode_applied(applied).unwrap();
         let applied = apply(&mut state, &proposal);
@@ -85,7 +85,7 @@ fn replay(name: &str) -> (BTreeSet<&'static str>, BTreeSet<&'static str>, usize)
     }
     assert_eq!(state.digest(), Digest(u128::from_le_bytes(*digest)));
     assert_eq!(state.digest(), state.recompute_digest());
-    (commands, events, records.len() / 2)
+    (commands, events, values.len() / 2)
 }
 
 fn is_update_requested(name: &str) -> bool {
@@ -98,15 +98,15 @@ const FIRST_ACTION: Action = Action { kind: 22, a: 1, b: 0, time: 1, node: 0 };
 /// The kinds of action that raise the feature level, or put, delete or share identities.
 const IDENTITY_KINDS: std::ops::Range<u8> = 49..56;
 
-/// Splits the bytes into length-prefixed records.
-fn records(mut bytes: &[u8]) -> Vec<&[u8]> {
-    let mut records = Vec::new();
+/// Splits the bytes into length-prefixed values.
+fn values(mut bytes: &[u8]) -> Vec<&[u8]> {
+    let mut values = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<4>() {
-        let (record, rest) = rest.split_at(u32::from_le_bytes(*length) as usize);
-        records.push(record);
+        let (value, rest) = rest.split_at(u32::from_le_bytes(*length) as usize);
+        values.push(value);
         bytes = rest;
     }
-    records
+    values
 }
 
 /// Catches a build that cannot read a log of the first format, or replays it with different results.

@@ -283,7 +283,7 @@ proptest! {
     }
 }
 
-/// Catches a Region that never gets the tombstones (records of deletions) from before an upgrade, whichever Region is
+/// Catches a Region that never gets the tombstones (markers of deletions) from before an upgrade, whichever Region is
 /// upgraded first. If it became the home Region, it would recreate those identities from the identity file.
 #[test]
 fn an_upgrade_replicates_earlier_deletions() {

@@ -17,7 +17,7 @@ use crate::faults::FaultEffects;
 use crate::request::call_trace::transient_key_of;
 
 /// Records which waits have been cut short. Any node may receive the message that a wait delays, so the nodes of
-/// one process share one record through their clones, and `settle` visits every node.
+/// one process share one set through their clones, and `settle` visits every node.
 #[derive(Debug, Clone, Default)]
 pub struct RequiredWaits {
     skipped: watch::Sender<Skipped>,

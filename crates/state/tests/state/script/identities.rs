@@ -1,5 +1,5 @@
 //! The identities' part of the transcript language, in which golden files list commands and their results. This module
-//! parses the identity commands, and prints identity records.
+//! parses the identity commands, and prints identity rows.
 //!
 //! A line names an identity as `PutIdentity account 1`, `PutIdentity user 1:ada`, `PutIdentity role 1:ops` or
 //! `PutIdentity session-key 1`. The number is an account's number, or the version of the session key, which encrypts
