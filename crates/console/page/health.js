@@ -68,11 +68,13 @@ export function quorumLoss(region) {
 }
 
 /**
- * Returns how far a Region's clock is behind the one that was advanced furthest. A Region that does not respond gets 0.
+ * Returns how far a Region's clock is behind the one that was advanced furthest. A Region without a leader gets 0,
+ * because its nodes may not have applied their logs yet.
  * @param {RegionReport} region
  * @param {RegionReport[]} regions
  */
 export function clockLagMs(region, regions) {
-  const offsets = (/** @type {RegionReport} */ { nodes }) => nodes.flatMap(({ status }) => status?.clock_offset_ms ?? []);
-  return offsets(region).length ? Math.max(...regions.flatMap(offsets)) - Math.max(...offsets(region)) : 0;
+  const offsets = regions.flatMap(({ nodes }) => nodes.map(({ status }) => status?.clock_offset_ms ?? 0));
+  const own = leaderOf(region)?.status?.clock_offset_ms;
+  return own === undefined ? 0 : Math.max(...offsets) - own;
 }

@@ -27,7 +27,7 @@ const row = (key, region) => h('tr', null,
   h('td', null, key.spec, h('small', null, USAGES[key.usage] ?? key.usage)),
   h('td', null, key.managed ? 'AWS managed' : { PRIMARY: 'Primary', REPLICA: 'Replica' }[/** @type {string} */ (key.multi_region)] ?? 'Single Region',
     key.origin === 'AWS_KMS' ? null : h('small', null, `Origin ${key.origin}`)),
-  key.rotation_days && key.state !== 'PendingDeletion' ? h('td', null, `Every ${count(key.rotation_days)} days`) : h('td', { class: 'nothing' }, '–'),
+  key.rotation_days && key.state !== 'PendingDeletion' ? h('td', { class: 'rotation' }, `Every ${count(key.rotation_days)} days`) : h('td', { class: 'nothing' }, '–'),
   h('td', null, day(key.created_ms), h('small', null, clock(key.created_ms))));
 
 /** A key's ID, alone or at the end of its ARN. */

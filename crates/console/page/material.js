@@ -100,9 +100,6 @@ function maker(spec, region) {
   };
 }
 
-/** @param {string} cause */
-const rejected = (cause) => new RequestError(`${cause} Nothing was sent.`);
-
 /**
  * Decodes material that is given as text: in base64, or as a private key in PEM.
  * @param {string} text
@@ -111,12 +108,12 @@ function decode(text) {
   const digits = text.replace(/-----(BEGIN|END) PRIVATE KEY-----/g, '').replace(/\s/g, '');
   // Hexadecimal digits are also valid base64, for other bytes.
   if (/^(0x)?([0-9a-f]{2}){16,}$/i.test(digits)) {
-    throw rejected('The key material must be base64, but this looks like hexadecimal. Convert it with “xxd -r -p | base64”.');
+    throw new RequestError('The key material must be base64, but this looks like hexadecimal. Convert it with “xxd -r -p | base64”.');
   }
   try {
     return fromBase64(digits);
   } catch {
-    throw rejected('The key material must be base64, or a PEM file that starts with BEGIN PRIVATE KEY.');
+    throw new RequestError('The key material must be base64, or a PEM file that starts with BEGIN PRIVATE KEY.');
   }
 }
 
@@ -129,7 +126,7 @@ function decode(text) {
 function checkSize({ length }, spec, region) {
   const [needed, isMinimum] = [secretSize(spec, region), spec.startsWith('HMAC')];
   if (!needed || (isMinimum ? length >= needed : length === needed)) return;
-  throw rejected(`A key of type ${spec} needs ${isMinimum ? 'at least ' : ''}${needed} bytes, but the material has ${many(length, 'byte')}.`);
+  throw new RequestError(`A key of type ${spec} needs ${isMinimum ? 'at least ' : ''}${needed} bytes, but the material has ${many(length, 'byte')}.`);
 }
 
 /** Returns a text file's content. Windows PowerShell writes UTF-16, with a byte order mark. @param {Bytes} bytes */
@@ -183,9 +180,19 @@ function materialFields(spec, region) {
     },
   }, 'Generate');
 
+  /** Returns the material, or throws if the key cannot accept it. */
+  function read() {
+    try {
+      checkSize(bytes(), spec, region);
+      return bytes();
+    } catch (error) {
+      throw new RequestError(`${requestError(error).message} Nothing was sent.`);
+    }
+  }
+
   const form = isPair ? 'A PKCS #8 private key, as PEM or as base64-encoded DER' : `${secretSize(spec, region)} bytes${spec.startsWith('HMAC') ? ' or more' : ''}, base64-encoded`;
   return {
-    bytes,
+    read,
     /** @param {boolean} isNew whether the key takes material that it has never had */
     offerGenerate: (isNew) => void (generate.hidden = !make || !isNew),
     elements: [
@@ -256,8 +263,7 @@ export const importMaterial = (subject, named) => afterReading(async (signal) =>
     command: () => importScript(region, parameters, { KeyId, ...terms() }),
     run: async (canceled) => {
       if (!crypto.subtle) throw new RequestError('The browser can wrap key material only on localhost or over HTTPS. Nothing was sent. Open the console through http://localhost.');
-      const plain = material.bytes();
-      checkSize(plain, spec, region);
+      const plain = material.read();
       const { PublicKey, ImportToken } = await kms(region, 'GetParametersForImport', parameters);
       const EncryptedKeyMaterial = inBase64(await wrap(PublicKey, plain, isPair).catch(() => {
         throw new RequestError(`The key material is too long for a key of type ${spec}. Nothing was imported.`);
