@@ -139,9 +139,9 @@ mod tests {
         environment.variables_for(user).into_iter().rfind(|(own, _)| own == name)?.1
     }
 
-    /// Catches a command that ignores its profile's Region, keeps its FIPS setting, or loses its emulator.
+    /// Catches a program that ignores its profile's Region, keeps its FIPS setting, or loses its emulator.
     #[test]
-    fn a_command_follows_its_profile() {
+    fn a_program_follows_its_profile() {
         let services = "services = own\n[services own]\ns3 =\n endpoint_url = http://s3\n\
                         kms =\n endpoint_url = http://kms\n$(id) =\n endpoint_url = http://id";
         for (variables, setting, name, expected) in [

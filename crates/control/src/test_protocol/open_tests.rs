@@ -13,7 +13,7 @@ use super::{EndRequest, EndResponse, Outcome, TestNumber, not_open, still_open};
 use crate::http::HttpError;
 
 /// The number of the test that `keyrum dev -- COMMAND` is. No `begin` returns it.
-pub(super) const COMMAND: TestNumber = 0;
+pub(super) const PROGRAM: TestNumber = 0;
 
 #[derive(Default)]
 pub(super) struct OpenTests {
@@ -49,9 +49,9 @@ struct CarriedNotice {
 }
 
 impl OpenTests {
-    /// Fails if a reset would hit an open test. The command's own `begin` replaces the command.
+    /// Fails if a reset would hit an open test. The program's own `begin` replaces the program.
     pub(super) fn check_can_reset(&self) -> Result<(), HttpError> {
-        match self.tests.iter().find(|(number, _)| **number != COMMAND) {
+        match self.tests.iter().find(|(number, _)| **number != PROGRAM) {
             Some((number, test)) => Err(still_open(*number, &test.name)),
             None => Ok(()),
         }
@@ -72,15 +72,15 @@ impl OpenTests {
     }
 
     pub(super) fn open(&mut self, name: &str) {
-        self.tests.remove(&COMMAND);
+        self.tests.remove(&PROGRAM);
         self.last_number += 1;
         let name = escape_for_terminal(name).into_owned();
         self.tests.insert(self.last_number, OpenTest { name, ..OpenTest::default() });
     }
 
-    /// Opens the command's test, in place of any others.
-    pub(super) fn open_command(&mut self) {
-        self.tests = [(COMMAND, OpenTest::default())].into();
+    /// Opens the program's test, in place of any others.
+    pub(super) fn open_program(&mut self) {
+        self.tests = [(PROGRAM, OpenTest::default())].into();
     }
 
     pub(super) fn count(&self) -> usize {
@@ -203,15 +203,15 @@ mod tests {
         assert_eq!(closed, (false, "in this test or one that overlapped it: idle".to_owned()));
     }
 
-    /// Catches a reset under an open test, and a command that keeps its own tests from beginning.
+    /// Catches a reset under an open test, and a program that keeps its own tests from beginning.
     #[test]
-    fn only_the_command_gives_way_to_a_reset() {
+    fn only_the_program_gives_way_to_a_reset() {
         let mut tests = OpenTests::default();
-        tests.open_command();
+        tests.open_program();
         assert!(tests.check_can_reset().is_ok());
 
         tests.open("a");
         assert!(matches!(tests.check_can_reset(), Err(HttpError(409, _))));
-        assert!(matches!(tests.get(COMMAND), Err(HttpError(404, _))));
+        assert!(matches!(tests.get(PROGRAM), Err(HttpError(404, _))));
     }
 }

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use tokio::sync::Mutex;
 
-use super::open_tests::{COMMAND, OpenTests};
+use super::open_tests::{OpenTests, PROGRAM};
 use super::{
     BeginRequest, BeginResponse, EndRequest, EndResponse, ErrorRequest, ErrorResponse, Outcome, PhaseRequest,
     StartState,
@@ -119,23 +119,23 @@ impl TestServer {
         Ok(response)
     }
 
-    /// Opens the test that `keyrum dev -- COMMAND` is, until the command begins a test of its own.
+    /// Opens the test that `keyrum dev -- COMMAND` is, until the program begins a test of its own.
     pub async fn begin_program(&self) {
-        self.tests.lock().await.open_command();
+        self.tests.lock().await.open_program();
     }
 
-    /// Ends the command's test. Returns `None` if the command has begun and ended tests of its own instead.
+    /// Ends the program's test. Returns `None` if the program has begun and ended tests of its own instead.
     pub async fn end_program(&self, outcome: Outcome) -> Result<Option<EndResponse>, String> {
         let mut tests = self.tests.lock().await;
         if tests.count() == 0 {
             return Ok(None);
         }
-        // The command answers for the tests that it has left open.
-        tests.open_command();
+        // The program answers for the tests that it has left open.
+        tests.open_program();
 
-        // Most commands fail for a reason that has nothing to do with KMS.
+        // Most programs fail for a reason that has nothing to do with KMS.
         let needs_report = outcome == Outcome::Failed && has_failed_call(&self.cluster).await.unwrap_or_default();
-        let request = EndRequest { test: COMMAND, outcome: Some(outcome), ..EndRequest::default() };
+        let request = EndRequest { test: PROGRAM, outcome: Some(outcome), ..EndRequest::default() };
         let response = self.close(&mut tests, &request, needs_report).await;
         response.map(Some).map_err(|HttpError(_, message)| message)
     }
