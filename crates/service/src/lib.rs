@@ -200,7 +200,8 @@ impl Deref for Service {
     }
 }
 
-/// The KMS and STS operations, and the parts that they use. A part keeps its state private, and uses only parts above it.
+/// The KMS and STS operations, and the components that they use. A component keeps its state private, and uses only
+/// components above it.
 ///
 /// This type has no `Group`, so an operation cannot read its node's own state, which may be stale. It gets a view from
 /// [`LogClient`], which also checks the request's caller against that view.
@@ -251,7 +252,7 @@ impl Service {
             group.guard_clock();
         }
 
-        // Create each part after the parts that it uses.
+        // Create each component after the components that it uses.
         let (region_key, couriers) = match remote_regions {
             Some(config) => (Some(config.region_key), Couriers::new(Some(config.lookup), config.pinned_keys)),
             None => (None, Couriers::new(None, Default::default())),
@@ -304,7 +305,7 @@ impl Service {
     /// Drops this handle, and returns a function that tells whether all other handles have been dropped too. From then
     /// on, no request or task of this service can use its Raft group.
     pub fn into_drop_check(self) -> impl Fn() -> bool + Send + Sync + 'static {
-        // Every part that can write to the log holds the secrets.
+        // Every component that can write to the log holds the secrets.
         let secrets = Arc::downgrade(&self.secrets);
         move || secrets.strong_count() == 0
     }
@@ -335,47 +336,47 @@ impl Operations {
         self.custom_tags
     }
 
-    /// Returns the part that applies injected faults.
+    /// Returns the component that applies injected faults.
     pub fn faults(&self) -> &Arc<FaultEffects> {
         &self.faults
     }
 
-    /// Returns the part that holds this node's keys.
+    /// Returns the component that holds this node's keys.
     pub fn secrets(&self) -> &Arc<Secrets> {
         &self.secrets
     }
 
-    /// Returns the part that reads from and writes to the Raft log.
+    /// Returns the component that reads from and writes to the Raft log.
     pub fn log(&self) -> &Arc<LogClient> {
         &self.log
     }
 
-    /// Returns the part that enforces request quotas.
+    /// Returns the component that enforces request quotas.
     pub fn quotas(&self) -> &Arc<Quotas> {
         &self.quotas
     }
 
-    /// Returns the part that serves attested enclaves.
+    /// Returns the component that serves attested enclaves.
     pub(crate) fn recipients(&self) -> &Arc<Recipients> {
         &self.recipients
     }
 
-    /// Returns the part that rotates the domain key.
+    /// Returns the component that rotates the domain key.
     pub fn domain_key(&self) -> &Arc<DomainKeyRotation> {
         &self.domain_key
     }
 
-    /// Returns the part that exchanges messages with other Regions.
+    /// Returns the component that exchanges messages with other Regions.
     pub fn replication(&self) -> &Arc<Replication> {
         &self.replication
     }
 
-    /// Returns the part that manages identities and authenticates callers.
+    /// Returns the component that manages identities and authenticates callers.
     pub fn identities(&self) -> &Arc<IdentityManager> {
         &self.identities
     }
 
-    /// Returns the part that connects to custom key stores.
+    /// Returns the component that connects to custom key stores.
     pub fn key_stores(&self) -> &Arc<KeyStoreClients> {
         &self.key_stores
     }
@@ -385,7 +386,7 @@ impl Operations {
         &self.uses
     }
 
-    /// Returns the part that runs the work that the Region's clock makes due.
+    /// Returns the component that runs the work that the Region's clock makes due.
     pub fn scheduler(&self) -> &Arc<Scheduler> {
         &self.scheduler
     }

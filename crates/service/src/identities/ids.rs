@@ -36,9 +36,9 @@ pub(crate) fn generate_access_key_id(prefix: &str, entropy: &dyn Entropy) -> Str
 /// One in 33 million other IDs has a valid checksum by chance.
 pub(super) fn is_generated_access_key_id(id: &str) -> bool {
     let checksum_start = id.len().checked_sub(ACCESS_KEY_ID_CHECKSUM_CHARS);
-    let parts = checksum_start.and_then(|at| id.split_at_checked(at));
+    let halves = checksum_start.and_then(|at| id.split_at_checked(at));
     // The body is a four-letter prefix, such as `AKIA` or `ASIA`, followed by the random characters.
-    parts.is_some_and(|(body, end)| {
+    halves.is_some_and(|(body, end)| {
         body.len() == 4 + ACCESS_KEY_ID_RANDOM_CHARS && (id.starts_with('A') && end == checksum(body))
     })
 }

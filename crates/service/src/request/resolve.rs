@@ -41,7 +41,7 @@ fn parse(region: &Region, caller: AccountId, text: &str) -> Result<KeyIdentifier
         return Ok(KeyIdentifier::Key(parse_key_id(region, caller, text, invalid)?));
     }
 
-    let malformed = |part: &str| ServiceError::MalformedArn { text: part.to_owned() };
+    let malformed = |field: &str| ServiceError::MalformedArn { text: field.to_owned() };
     if let Some(ArnParts { service, .. }) = ArnParts::parse(text)
         && service != "kms"
     {

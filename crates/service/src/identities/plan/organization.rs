@@ -13,7 +13,7 @@ const ID: &str = "ID";
 const MANAGEMENT_ACCOUNT: &str = "management account";
 
 /// The properties of an organization that it can have many of, each by its name.
-struct Parts<'o> {
+struct Properties<'o> {
     members: BTreeMap<String, keyrum_types::AccountId>,
     units: BTreeMap<String, &'o Vec<String>>,
     policies: BTreeMap<String, &'o ControlPolicy>,
@@ -26,7 +26,7 @@ fn policy_property(policy: &ControlPolicy) -> String {
     format!("policy {} ({})", policy.name, policy.arn)
 }
 
-impl<'o> Parts<'o> {
+impl<'o> Properties<'o> {
     fn of(organization: &'o Organization) -> Self {
         let members = organization.members.iter();
         let units = members.clone().filter_map(|(id, units)| Some((format!("unit of {id}"), units.as_ref()?)));
@@ -54,7 +54,7 @@ pub(super) fn define(organization: &Organization, definition: &mut Definition) {
     definition.set(ID, format!("{}/{}", organization.id, organization.root));
     definition.set(MANAGEMENT_ACCOUNT, organization.management_account.to_string());
 
-    let Parts { members, units, policies, attachments, restricted_targets } = Parts::of(organization);
+    let Properties { members, units, policies, attachments, restricted_targets } = Properties::of(organization);
     for name in members.keys().chain(attachments.keys()).chain(restricted_targets.keys()) {
         definition.set(name, "");
     }
@@ -71,31 +71,31 @@ pub(super) fn edited(existing: &Organization, wanted: &Organization, edits: &Edi
     if edits.applies(ID) {
         return wanted.clone();
     }
-    let (mut parts, new) = (Parts::of(existing), Parts::of(wanted));
-    merge(&mut parts.members, &new.members, "", edits);
-    merge(&mut parts.units, &new.units, "", edits);
-    merge(&mut parts.policies, &new.policies, "", edits);
-    merge(&mut parts.attachments, &new.attachments, "", edits);
-    merge(&mut parts.restricted_targets, &new.restricted_targets, "", edits);
+    let (mut merged, new) = (Properties::of(existing), Properties::of(wanted));
+    merge(&mut merged.members, &new.members, "", edits);
+    merge(&mut merged.units, &new.units, "", edits);
+    merge(&mut merged.policies, &new.policies, "", edits);
+    merge(&mut merged.attachments, &new.attachments, "", edits);
+    merge(&mut merged.restricted_targets, &new.restricted_targets, "", edits);
 
-    let units_of = |id| parts.units.get(&format!("unit of {id}")).copied().cloned();
+    let units_of = |id| merged.units.get(&format!("unit of {id}")).copied().cloned();
     let mut organization = Organization {
         id: existing.id.clone(),
         root: existing.root.clone(),
         management_account: if edits.applies(MANAGEMENT_ACCOUNT) { wanted } else { existing }.management_account,
-        members: parts.members.into_values().map(|id| (id, units_of(id))).collect(),
+        members: merged.members.into_values().map(|id| (id, units_of(id))).collect(),
         policies: Vec::new(),
         attachments: BTreeMap::new(),
-        restricted_targets: parts.restricted_targets.into_values().cloned().collect(),
+        restricted_targets: merged.restricted_targets.into_values().cloned().collect(),
     };
 
     let mut targets = BTreeMap::<_, BTreeSet<_>>::new();
-    for (policy, target) in parts.attachments.into_values() {
+    for (policy, target) in merged.attachments.into_values() {
         targets.entry(policy).or_default().insert(target.to_owned());
     }
     // The first Deny is the one that a denial names, so keep the file's order.
     for name in wanted.policies.iter().chain(&existing.policies).map(policy_property) {
-        if let Some(policy) = parts.policies.remove(&name) {
+        if let Some(policy) = merged.policies.remove(&name) {
             organization.add_policy(policy.clone(), targets.remove(&name).unwrap_or_default());
         }
     }
@@ -104,7 +104,7 @@ pub(super) fn edited(existing: &Organization, wanted: &Organization, edits: &Edi
 
 /// Returns the names of the fields in which two organizations differ, apart from the order and formatting of policies.
 pub(super) fn differences(wanted: &Organization, actual: &Organization) -> impl Iterator<Item = &'static str> {
-    let (new, old) = (Parts::of(wanted), Parts::of(actual));
+    let (new, old) = (Properties::of(wanted), Properties::of(actual));
     let mut pairs = new.policies.values().zip(old.policies.values());
     let has_same_policies = new.policies.keys().eq(old.policies.keys())
         && pairs.all(|(new, old)| is_same_policy(new.document.text(), &old.document));

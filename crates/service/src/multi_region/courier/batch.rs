@@ -12,7 +12,7 @@ pub(super) const MESSAGES_MAX: usize = 256;
 pub(super) const BYTES_MAX: usize = 512 << 10;
 
 /// The size that is assumed for each small part of a message, such as its fixed fields or one sealed secret.
-pub(super) const SMALL_PART_BYTES: usize = 128;
+pub(super) const SMALL_VALUE_BYTES: usize = 128;
 
 const MATERIAL_ID_BYTES: usize = 32;
 
@@ -36,31 +36,31 @@ pub(super) fn bytes_of(message: &Message) -> usize {
         Message::Definition { definition, materials }
         | Message::Contribution { definition, materials }
         | Message::MoveRequest { definition, materials, .. } => {
-            bytes_of_definition(definition) + SMALL_PART_BYTES * materials.len()
+            bytes_of_definition(definition) + SMALL_VALUE_BYTES * materials.len()
         }
         Message::ImportedDefinition { definition, imports, .. } => {
             bytes_of_definition(definition) + bytes_of_imports(imports)
         }
         Message::FirstDefinition { definition, materials, imports, .. } => {
-            bytes_of_definition(definition) + SMALL_PART_BYTES * materials.len() + bytes_of_imports(imports)
+            bytes_of_definition(definition) + SMALL_VALUE_BYTES * materials.len() + bytes_of_imports(imports)
         }
-        Message::Confirmation { materials, .. } => SMALL_PART_BYTES + MATERIAL_ID_BYTES * materials.len(),
-        Message::Identity(update) => update.identity.as_ref().map_or(SMALL_PART_BYTES, bytes_of_identity),
+        Message::Confirmation { materials, .. } => SMALL_VALUE_BYTES + MATERIAL_ID_BYTES * materials.len(),
+        Message::Identity(update) => update.identity.as_ref().map_or(SMALL_VALUE_BYTES, bytes_of_identity),
         Message::Tombstone { .. }
         | Message::Ended { .. }
         | Message::MoveResponse { .. }
-        | Message::ImportReport { .. } => SMALL_PART_BYTES,
+        | Message::ImportReport { .. } => SMALL_VALUE_BYTES,
     }
 }
 
 pub(super) fn bytes_of_imports(imports: &SharedImports) -> usize {
-    imports.descriptions.values().map(|text| SMALL_PART_BYTES + text.len()).sum()
+    imports.descriptions.values().map(|text| SMALL_VALUE_BYTES + text.len()).sum()
 }
 
 pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
     let policy_bytes = |stored: &StoredPolicy| stored.text().len();
     let policies_bytes = |policies: &BTreeMap<String, StoredPolicy>| -> usize {
-        policies.values().map(|each| SMALL_PART_BYTES + policy_bytes(each)).sum()
+        policies.values().map(|each| SMALL_VALUE_BYTES + policy_bytes(each)).sum()
     };
     let tags_bytes =
         |tags: &BTreeMap<String, String>| -> usize { tags.iter().map(|(name, value)| name.len() + value.len()).sum() };
@@ -84,7 +84,7 @@ pub(super) fn bytes_of_identity(identity: &Identity) -> usize {
         }
     };
 
-    SMALL_PART_BYTES + SMALL_PART_BYTES * identity.access_keys().len() + policies_and_tags
+    SMALL_VALUE_BYTES + SMALL_VALUE_BYTES * identity.access_keys().len() + policies_and_tags
 }
 
 /// Estimates the size of a multi-Region key's shared definition, including its roster (the list of member keys) and the
@@ -96,9 +96,9 @@ pub(super) fn bytes_of_definition(definition: &FamilyDefinition) -> usize {
             let policy = initial.policy.as_deref().map_or(0, str::len);
             initial.description.len() + policy + tags
         });
-        SMALL_PART_BYTES + MATERIAL_ID_BYTES * entry.confirmed.len() + initial
+        SMALL_VALUE_BYTES + MATERIAL_ID_BYTES * entry.confirmed.len() + initial
     };
 
     let roster: usize = definition.roster.values().map(entry_bytes).sum();
-    SMALL_PART_BYTES + roster + MATERIAL_ID_BYTES * definition.materials.len()
+    SMALL_VALUE_BYTES + roster + MATERIAL_ID_BYTES * definition.materials.len()
 }

@@ -122,32 +122,32 @@ pub(super) fn check_principal_exists(state: &State, principal: &GrantPrincipal) 
 /// The same issuer, name and terms always produce the same ID, even after the grant was revoked.
 pub(super) fn named_grant_id(key: KeyRef, issuer: AccountId, terms: &GrantTerms) -> Option<GrantId> {
     let GrantTerms { name, grantee, retiring, operations, constraints } = terms;
-    let mut parts = vec![issuer.to_string(), name.clone()?];
+    let mut inputs = vec![issuer.to_string(), name.clone()?];
     for principal in [Some(grantee), retiring.as_ref()] {
         let (kind, name) = match principal {
             None => ("", ""),
             Some(GrantPrincipal::Aws(arn)) => ("AWS", arn.as_str()),
             Some(GrantPrincipal::Service(name)) => ("Service", name.as_str()),
         };
-        parts.extend([kind.to_owned(), name.to_owned()]);
+        inputs.extend([kind.to_owned(), name.to_owned()]);
     }
 
     // The order of the operations must not affect the ID.
     let mut operations: Vec<_> = operations.iter().map(|operation| operation.name()).collect();
     operations.sort_unstable();
-    parts.push(operations.join(","));
+    inputs.push(operations.join(","));
 
     for context in [&constraints.context_equals, &constraints.context_subset] {
         let pairs = context.iter().flatten();
-        parts.push(pairs.clone().count().to_string());
-        parts.extend(pairs.flat_map(|(name, value)| [name.clone(), value.clone()]));
+        inputs.push(pairs.clone().count().to_string());
+        inputs.extend(pairs.flat_map(|(name, value)| [name.clone(), value.clone()]));
     }
-    parts.extend(constraints.source_arn.clone());
+    inputs.extend(constraints.source_arn.clone());
 
     // This encodes the key together with a grant ID. That ID is not known yet, so zeros take its place.
     let key = encode_grant_ref(key, GrantId([0; 32]));
-    let parts = parts.iter().map(String::as_bytes);
-    Some(GrantId(hash_parts("keyrum grant id 1", [&key[..]].into_iter().chain(parts))))
+    let inputs = inputs.iter().map(String::as_bytes);
+    Some(GrantId(hash_parts("keyrum grant id 1", [&key[..]].into_iter().chain(inputs))))
 }
 
 /// Returns the account in a principal's ARN. Text that does not start with `arn:` counts as a unique ID, for which

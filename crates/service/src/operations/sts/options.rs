@@ -117,14 +117,14 @@ fn checked_tags(tags: &[(String, String)]) -> Result<Vec<(String, String)>, StsE
 
     let mut names: Vec<String> = Vec::new();
     for (at, (name, value)) in tags.iter().enumerate() {
-        let member = |part: &str| format!("tags.{}.member.{part}", at + 1);
+        let member = |field: &str| format!("tags.{}.member.{field}", at + 1);
         check_length(&member("key"), name, 1..=TAG_NAME_CHARS_MAX)?;
         check_length(&member("value"), value, 0..=TAG_VALUE_CHARS_MAX)?;
 
-        for (part, text) in [("key", name), ("value", value)] {
+        for (field, text) in [("key", name), ("value", value)] {
             if !VALID_TAG_TEXT.is_match(text) {
                 let constraint = "satisfy regular expression pattern: [\\p{L}\\p{Z}\\p{N}_.:/=+\\-@]*";
-                return Err(constraint_violation(text, &member(part), constraint));
+                return Err(constraint_violation(text, &member(field), constraint));
             }
         }
 
