@@ -12,7 +12,7 @@ use keyrum_consensus::ReadMode;
 use keyrum_http_fixtures::{Client, authorization, exchange, request, world};
 use keyrum_runtime::{BoxFuture, World, spawn};
 use keyrum_server::http::{Limits, Server};
-use keyrum_server::{AcceptedCredentials, Backend};
+use keyrum_server::{AcceptedCredentials, Backend, RequestFeed};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
 
@@ -21,9 +21,15 @@ use crate::{Endpoint, EndpointSettings, HookResponse, Hooks, LocalRegions, Local
 
 const ADDR: &str = "127.0.0.1:4599";
 
-/// Starts a server, and returns it with its mock nodes: two in us-east-1 and one in eu-west-1. A third Region,
-/// eu-west-9, has no nodes. A mock node responds with its name, the operation, the caller and the read mode.
+/// Starts a server for [`endpoint`], and returns it with its mock nodes.
 async fn start(world: &World, limits: Limits) -> (Server, Vec<Arc<FakeBackend>>) {
+    let (endpoint, nodes) = endpoint();
+    (Server::start(world, ADDR, endpoint, limits).await.unwrap(), nodes)
+}
+
+/// Returns an endpoint and its mock nodes: two in us-east-1 and one in eu-west-1. A third Region, eu-west-9, has no
+/// nodes. A mock node responds with its name, the operation, the caller and the read mode.
+fn endpoint() -> (Endpoint, Vec<Arc<FakeBackend>>) {
     let nodes = vec![FakeBackend::new("east-1"), FakeBackend::new("east-2"), FakeBackend::new("west-1")];
     let backend = |node: &Arc<FakeBackend>| -> Arc<dyn Backend> { node.clone() };
     let regions = LocalRegions::default();
@@ -41,7 +47,7 @@ async fn start(world: &World, limits: Limits) -> (Server, Vec<Arc<FakeBackend>>)
         client_context: Vec::new(),
     };
     let endpoint = Endpoint::new(regions, settings, Some(Arc::new(StubHooks))).with_control(Arc::new(StubHooks));
-    (Server::start(world, ADDR, endpoint, limits).await.unwrap(), nodes)
+    (endpoint, nodes)
 }
 
 /// Hooks and a control API with fixed responses.
@@ -89,6 +95,24 @@ async fn every_response_has_the_standard_headers() {
     ids.sort();
     ids.dedup();
     assert_eq!(ids.len(), 6);
+}
+
+/// Catches a feed that lacks the Region, key or message of a call that no node served, or that repeats invalid input.
+#[tokio::test(start_paused = true)]
+async fn the_feed_describes_calls_that_no_node_served() {
+    let (world, always_records) = (world(), true);
+    let feed = RequestFeed::new(always_records);
+    let server = Server::start(&world, ADDR, endpoint().0.with_feed(feed.clone()), Limits::default());
+    let _server = server.await.unwrap();
+    let mut client = Client::http1(&world, ADDR).await;
+    client.send(request("DescribeKey", Some("test/eu-west-9"), r#"{"KeyId":"alias/a"}"#)).await;
+    let invalid = client.send(request("CreateKey", None, r#"{"KeySpec":"hunter2"}"#)).await;
+    assert!(invalid.body.contains("hunter2"), "{}", invalid.body);
+
+    let calls = feed.page([], world.clock.now()).unwrap().calls;
+    let unserved = ["region", "key", "principal", "message"].map(|name| calls[0].details[name].as_str().unwrap());
+    assert_eq!(unserved, ["eu-west-9", "alias/a", "test", "No node of the Region eu-west-9 is running."]);
+    assert_eq!(calls[1].details["message"], "");
 }
 
 /// Catches a request that is executed in the wrong Region, as the wrong caller, or with the wrong read mode.
