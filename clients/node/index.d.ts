@@ -284,7 +284,7 @@ export type Call = {
     fault: number | null;
     /**
      * The ARN of the caller's role if that role does not exist, in which case the
-     * call had the rights of the root user.
+     * call had the rights of the root user. Null without a `decision`.
      */
     undeclaredRole: string | null;
     /**

@@ -129,7 +129,7 @@ const { findProgram } = require('./program.js');
  * @property {boolean} [truncated] Whether the response is a page of a list, and not the last one.
  * @property {number | null} fault The number of the injected fault that affected the request.
  * @property {string | null} undeclaredRole The ARN of the caller's role if that role does not exist, in which case the
- *   call had the rights of the root user.
+ *   call had the rights of the root user. Null without a `decision`.
  * @property {Decision | null} decision Null if no node has authenticated the call and responded.
  */
 

@@ -103,7 +103,7 @@ class Call(_OptionalCall):
     `key` is the key as the request names it. `status` is the HTTP status, or None if no response has been sent.
     `fault` is the number of the injected fault that affected the request. `undeclared_role` is the ARN of the
     caller's role if that role does not exist, in which case the call had the rights of the root user.
-    `decision` is None if no node has authenticated the call and responded. `message` is the error's message.
+    It and `decision` are None if no node has authenticated the call and responded. `message` is the error's message.
     `client_kept_waiting` is present if the client has not given up on a response that a fault withheld, and
     `client_gave_up` if it closed its connection first. `succeeded_later` marks a failed call whose request has
     succeeded since. `has_marker` and `truncated` place a call among the pages of a list.
