@@ -235,6 +235,28 @@ def test_a_checksum_needs_the_key(aws: Aws) -> None:
     aws.kms.disable_key(KeyId=key)
     assert [head("a"), head("plain")] == ["400", "ok"]
 
+    aws.s3.get_object_attributes(Bucket=BUCKET, Key="a", ObjectAttributes=["ETag"])
+    aws.s3.get_object_attributes(Bucket=BUCKET, Key="plain", ObjectAttributes=["Checksum"])
+    assert not aws.notices()
+    aws.s3.get_object_attributes(Bucket=BUCKET, Key="a", ObjectAttributes=["ETag", "Checksum"])
+    assert "GetObjectAttributes" in aws.notices()
+
+
+def test_an_upload_with_a_checksum_needs_the_key_to_complete(aws: Aws) -> None:
+    """Catches a CompleteMultipartUpload without its Decrypt, and a refused one that cannot be repeated."""
+    key = aws.key()
+    where = {"Bucket": BUCKET, "Key": "a"}
+    settings = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": key, "ChecksumAlgorithm": "CRC32"}
+    upload = {**where, "UploadId": aws.s3.create_multipart_upload(**where, **settings)["UploadId"]}
+    etag = aws.s3.upload_part(**upload, PartNumber=1, Body=b"x", ChecksumAlgorithm="CRC32")["ETag"]
+    parts = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
+
+    aws.kms.disable_key(KeyId=key)
+    assert outcome(aws.s3.complete_multipart_upload, **upload, MultipartUpload=parts) == "KMS.DisabledException"
+    aws.kms.enable_key(KeyId=key)
+    assert outcome(aws.s3.complete_multipart_upload, **upload, MultipartUpload=parts) == "ok"
+    assert outcome(aws.s3.head_object, **where) == "ok"
+
 
 def test_the_calls_are_those_of_aws(aws: Aws) -> None:
     """Catches a call with the wrong operation, service or context, and a quiet seal that is listed."""

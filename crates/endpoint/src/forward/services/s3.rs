@@ -4,6 +4,7 @@
 //! |---|---|
 //! | PutObject, CreateMultipartUpload | GenerateDataKey |
 //! | GetObject, SelectObjectContent, UploadPart, HeadObject with `ChecksumMode` | Decrypt |
+//! | CompleteMultipartUpload of an upload with a checksum | Decrypt |
 //! | CopyObject, UploadPartCopy | Decrypt for the source, and then as above |
 //!
 //! Deviation: AWS caches the data keys of Bucket Keys and of uploads. Keyrum calls KMS each time.
@@ -28,7 +29,7 @@ use keyrum_types::Region;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use self::address::{Action, Address, COPY_SOURCE, HostBucket, parameter, setting};
+use self::address::{Action, Address, COPY_SOURCE, HostBucket, has_checksum, parameter, setting};
 use self::encryption::{Encryption, Stored};
 use super::failure::Failure;
 use super::questions::{Answer, Questions};
@@ -63,6 +64,7 @@ pub(super) async fn serve(visit: &Visit<'_>, body: RequestBody) -> Relayed {
     match action {
         Action::Get => request.get(body).await,
         Action::GetChecksum => request.get_checksum(body).await,
+        Action::GetChecksumAttribute => request.get_checksum_attribute(body).await,
         Action::Select => request.select(body).await,
         Action::Put => request.put(body).await,
         Action::CreateUpload => request.create_upload(body).await,
@@ -210,9 +212,31 @@ impl ObjectRequest<'_> {
         Ok(relay(response))
     }
 
-    async fn select(&self, mut body: RequestBody) -> Relayed {
+    /// Passes on a GetObjectAttributes that asks for the checksum, with a notice if the object uses KMS.
+    async fn get_checksum_attribute(&self, body: RequestBody) -> Relayed {
+        let visit = self.visit;
+        let response = visit.buffer(visit.pass_on(body).await?).await?;
+        if response.status().is_success()
+            && let Some(headers) = visit.known(visit.questions.object_headers(&self.encoded_path()).await).await
+            && self.is_sealed(&Stored::new(&self.address, &headers, b""))
+        {
+            let cause = "AWS does not document whether GetObjectAttributes needs the key to return a checksum";
+            visit.client.notice(cause).await;
+        }
+        Ok(relay(response))
+    }
+
+    /// Returns the path of the request's object, with its version.
+    fn encoded_path(&self) -> String {
         let path = format!("/{}/{}", self.address.bucket, percent_encode(&self.address.key));
-        let opened = self.open_at(&self.address, &path).await;
+        match parameter(self.visit.parts(), "versionId") {
+            Some(version) => format!("{path}?versionId={}", percent_encode(&version)),
+            None => path,
+        }
+    }
+
+    async fn select(&self, mut body: RequestBody) -> Relayed {
+        let opened = self.open_at(&self.address, &self.encoded_path()).await;
         self.unless_failed(opened, &mut body).await?;
         self.visit.pass_on(body).await
     }
@@ -242,7 +266,8 @@ impl ObjectRequest<'_> {
         let response = visit.buffer(visit.pass_on(body).await?).await?;
         if let Some(upload) = member(response.body(), "UploadId") {
             // An upload without KMS is kept too, which tells it from one that Keyrum never saw.
-            visit.services().seals.insert(&self.upload_id(&upload), seal.map(Sealed::from).unwrap_or_default());
+            let sealed = Sealed { has_checksum: has_checksum(visit.parts()), ..seal.map_or_default(Sealed::from) };
+            visit.services().seals.insert(&self.upload_id(&upload), sealed);
         }
         Ok(relay(response))
     }
@@ -268,13 +293,21 @@ impl ObjectRequest<'_> {
         Ok(response)
     }
 
-    async fn complete_upload(&self, upload: &str, body: RequestBody) -> Relayed {
+    async fn complete_upload(&self, upload: &str, mut body: RequestBody) -> Relayed {
         let visit = self.visit;
+        let id = self.upload_id(upload);
+        // S3 combines the checksums of the parts, which it has encrypted.
+        if let Some(sealed) = visit.services().seals.get(&id)
+            && (sealed.has_checksum || has_checksum(visit.parts()))
+        {
+            self.unless_failed(self.open_sealed(&id, sealed).await, &mut body).await?;
+        }
+
         let _in_flight = visit.services().object_writes.begin(&self.address);
         let response = visit.buffer(visit.pass_on(body).await?).await?;
         // An error can have status 200.
         if member(response.body(), "ETag").is_some()
-            && let Some(sealed) = visit.services().seals.remove(&self.upload_id(upload))
+            && let Some(sealed) = visit.services().seals.remove(&id)
         {
             let stored = Stored::new(&self.address, response.headers(), response.body());
             self.keep(&stored, (!sealed.seals.is_empty()).then_some(sealed)).await;

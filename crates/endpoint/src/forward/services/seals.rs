@@ -44,6 +44,8 @@ pub(super) struct Sealed {
     pub(super) modified: Option<String>,
     /// For a version that a replica secret lacks, the KMS call that refused its replication. There are no seals then.
     pub(super) refused_call: Option<RequestUid>,
+    /// Whether a multipart upload was created with a checksum algorithm.
+    pub(super) has_checksum: bool,
 }
 
 impl From<Seal> for Sealed {

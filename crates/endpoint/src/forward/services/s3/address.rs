@@ -13,6 +13,7 @@ const SUBRESOURCES: [&str; 9] =
 
 pub(super) const COPY_SOURCE: &str = "x-amz-copy-source";
 const CHECKSUM_MODE: &str = "x-amz-checksum-mode";
+const OBJECT_ATTRIBUTES: &str = "x-amz-object-attributes";
 
 /// A bucket, and an object's key, which is empty for the bucket itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,6 +84,12 @@ pub(super) fn setting(parts: &Parts, name: &str) -> Option<String> {
     }
 }
 
+/// Returns whether a request of a multipart upload names a checksum's algorithm, type or value.
+pub(super) fn has_checksum(parts: &Parts) -> bool {
+    parts.headers.keys().any(|name| name.as_str().starts_with("x-amz-checksum-"))
+        || parameter(parts, "x-amz-checksum-algorithm").is_some()
+}
+
 pub(super) fn parameter(parts: &Parts, name: &str) -> Option<String> {
     form_pairs(parts.uri.query()?).find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
@@ -93,6 +100,8 @@ pub(super) enum Action {
     Get,
     /// HeadObject with `ChecksumMode`.
     GetChecksum,
+    /// GetObjectAttributes that asks for the checksum.
+    GetChecksumAttribute,
     Select,
     /// PutObject or CopyObject.
     Put,
@@ -111,6 +120,10 @@ impl Action {
         let has = |name: &str| parameter(parts, name).is_some();
         if address.key.is_empty() {
             return if matches!(parts.method, Method::PUT | Method::DELETE) { Self::ChangeBucket } else { Self::Other };
+        }
+        let mut attributes = parts.headers.get_all(OBJECT_ATTRIBUTES).iter();
+        if has("attributes") && attributes.any(|names| names.to_str().is_ok_and(|names| names.contains("Checksum"))) {
+            return Self::GetChecksumAttribute;
         }
         if SUBRESOURCES.into_iter().any(has) {
             return Self::Other;
