@@ -30,6 +30,9 @@ const FALLBACK_WINDOW_US: u64 = 2_000_000;
 /// How late the lab may notice that an application has stopped waiting for a response.
 const HANG_UP_DELAY_US: u64 = 100_000;
 
+/// Bounds the time that it takes to assign calls to threads.
+const ESTIMATED_THREADS_MAX: usize = 256;
+
 /// Says what counts as one call of an application, wherever its metrics are shown.
 pub(crate) const OPERATIONS_RULE: &str = "Each operation of the application counts as one call, with its SDK's retries \
     and its fallback. A call is the fallback of a failed read or cryptographic call if it is the same KMS operation on \
@@ -173,7 +176,8 @@ fn to_logical_calls<'e>(experiment: &Experiment, joined: &[Attempts<'e>]) -> Vec
     let mut changes_us = Vec::from_iter(elections(experiment).iter().map(|election| election.at_us).chain(edges_us));
     changes_us.sort_unstable();
 
-    let mut threads = Threads::of(joined.iter().filter(|attempts| experiment.is_by_application(attempts.first)));
+    let mut threads =
+        Threads::of(&Vec::from_iter(joined.iter().filter(|call| experiment.is_by_application(call.first))));
     let mut calls: Vec<LogicalCall<'e>> = Vec::new();
     // The index in `calls` of each client's latest call.
     let mut latest_by_client = BTreeMap::new();
@@ -221,8 +225,8 @@ fn to_logical_calls<'e>(experiment: &Experiment, joined: &[Attempts<'e>]) -> Vec
 /// Distributes an application's calls over its threads, which its requests do not name.
 ///
 /// Availability is a share of the clients' time. Four threads with fast calls look like one client until they all wait,
-/// so an outage would weigh four times too much. The application is therefore taken to have as many threads as ever
-/// waited at once, which take turns.
+/// so an outage would weigh four times too much. So would one thread's wait, while the other three go on calling. The
+/// waits therefore decide how many threads the application is taken to have, and those take turns.
 struct Threads {
     count: usize,
     /// When each thread became idle. The entries beyond `count` take the calls for which all threads are busy.
@@ -230,13 +234,45 @@ struct Threads {
 }
 
 impl Threads {
-    fn of<'a, 'e: 'a>(calls: impl Iterator<Item = &'a Attempts<'e>>) -> Self {
+    /// Returns the threads behind calls that are in order of their start: at least as many as ever waited at once.
+    fn of(calls: &[&Attempts<'_>]) -> Self {
         let mut waiting = Self { count: 0, idle_from_us: Vec::new() };
-        for call in calls.filter(|call| Self::is_wait(call)) {
+        for call in calls.iter().filter(|call| Self::is_wait(call)) {
             waiting.assign(call);
         }
-        let count = waiting.idle_from_us.len();
+        let count = waiting.idle_from_us.len().max(Self::count_by_rate(calls).min(ESTIMATED_THREADS_MAX));
         Self { count, idle_from_us: vec![0; count] }
+    }
+
+    /// Estimates the number of threads from the calls that the waits displaced. If the rate of calls falls by a tenth
+    /// while one thread waits, there are ten. Returns 0 if there is nothing to compare.
+    fn count_by_rate(calls: &[&Attempts<'_>]) -> usize {
+        // The application is *blocked* while any call waits.
+        let (mut waits, mut waited_us) = (0.0, 0);
+        let (mut blocked_us, mut blocked_until_us) = (0, 0);
+        let (mut served_while_blocked, mut served_otherwise) = (0.0, 0.0);
+        for call in calls {
+            let start_us = call.first.start_us;
+            if Self::is_wait(call) {
+                waits += 1.0;
+                waited_us += call.end_us - start_us;
+                blocked_us += call.end_us.saturating_sub(start_us.max(blocked_until_us));
+                blocked_until_us = blocked_until_us.max(call.end_us);
+            } else if call.is_served() && start_us < blocked_until_us {
+                served_while_blocked += 1.0;
+            } else if call.is_served() {
+                served_otherwise += 1.0;
+            }
+        }
+
+        let span_us = calls.iter().map(|call| call.end_us - calls[0].first.start_us).max().unwrap_or(0);
+        if blocked_us == 0 || blocked_us == span_us {
+            return 0;
+        }
+        let usual_rate = served_otherwise / (span_us - blocked_us) as f64;
+        // Even an application that starts a thread for each call has lost the calls that waited.
+        let displaced = f64::max(usual_rate * blocked_us as f64 - served_while_blocked, waits);
+        (usual_rate * waited_us as f64 / displaced).round() as usize
     }
 
     fn is_wait(call: &Attempts<'_>) -> bool {

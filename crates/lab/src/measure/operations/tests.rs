@@ -107,6 +107,20 @@ fn availability_does_not_depend_on_the_threads() {
     }
 }
 
+/// Catches one thread's wait that counts as an outage of the whole application.
+#[test]
+fn a_wait_weighs_only_its_own_thread() {
+    // The first thread waits for a quarter of the time.
+    for (threads, percent) in [(1, 75.0), (5, 95.0), (20, 99.0)] {
+        let mut attempts = vec!["3100 5100 u wait Encrypt a ok".to_owned()];
+        for offset in (0..threads).map(|thread| thread * 5) {
+            let prompt = (100 + offset..8_100).step_by(100).filter(|at| offset > 0 || !(3_100..5_100).contains(at));
+            attempts.extend(prompt.map(|at| format!("{at} {} u {at} Encrypt a ok", at + 2)));
+        }
+        assert_eq!(measure(&application(&attempts.join(", ")), ["availability_percent"]), [percent], "{threads}");
+    }
+}
+
 /// Catches a built-in client's fallback that is not joined, and its probe of another Region that is.
 #[test]
 fn a_built_in_client_marks_its_fallback() {
