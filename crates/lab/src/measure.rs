@@ -294,18 +294,30 @@ fn percent(amount: f64, whole: u64) -> Option<f64> {
 /// Returns the elections, as the new leader's first observation of itself. Each Region's first election is omitted.
 pub(crate) fn elections(experiment: &Experiment) -> Vec<&LeaderObservation> {
     let mut highest_by_region = BTreeMap::new();
-    let leaders = experiment.leaders.iter().filter(|observation| observation.leader == Some(observation.node));
-    // Keep an observation only if it exceeds the Region's highest term and node so far. The first one merely
-    // initializes that value.
-    leaders
-        .filter(|observation| {
-            let term_and_node = (observation.term, observation.node);
-            let highest = highest_by_region.entry(observation.region.as_str()).or_insert(term_and_node);
-            let is_new_leader = *highest < term_and_node;
-            *highest = term_and_node.max(*highest);
-            is_new_leader
-        })
-        .collect()
+    let mut terms_by_region: BTreeMap<&str, BTreeMap<NodeId, u64>> = BTreeMap::new();
+    let mut elections = Vec::new();
+    for observation in &experiment.leaders {
+        let LeaderObservation { at_us, node, term, leader, .. } = *observation;
+        let region = observation.region.as_str();
+
+        // A restored Region counts its terms from the start.
+        let terms = terms_by_region.entry(region).or_default();
+        let has_gone_back = term > 0 && terms.insert(node, term).is_some_and(|previous| term < previous);
+        if has_gone_back && experiment.restored_at_us.is_some_and(|restored_us| restored_us <= at_us) {
+            terms.clear();
+            highest_by_region.insert(region, (0, 0));
+        }
+
+        // A leader is new if it exceeds the Region's highest term and node so far. The first one initializes that value.
+        if leader == Some(node) {
+            let highest = highest_by_region.entry(region).or_insert((term, node));
+            if *highest < (term, node) {
+                *highest = (term, node);
+                elections.push(observation);
+            }
+        }
+    }
+    elections
 }
 
 /// Returns whether a fault applies to a Region. All Regions share the key stores.
@@ -363,6 +375,19 @@ mod tests {
         assert_eq!([of(50), of(99), of(100)], [100, 198, 200]);
         assert_eq!(percentile(&[7], 50), Some(7));
         assert_eq!(percentile::<u64>(&[], 50), None);
+    }
+
+    /// Catches elections that are missed because a restore has taken the terms back, or that then count once per node.
+    #[test]
+    fn the_elections_after_a_restore_count() {
+        let observe =
+            |(at_us, node, term, leader)| LeaderObservation { at_us, region: "a".to_owned(), node, term, leader };
+        let before = [(1, 1, 7, Some(1)), (2, 2, 7, Some(1))];
+        let after =
+            [(11, 1, 1, None), (12, 1, 2, Some(1)), (13, 2, 2, Some(1)), (14, 1, 2, Some(1)), (15, 2, 3, Some(2))];
+        let leaders = before.into_iter().chain(after).map(observe).collect();
+        let experiment = Experiment { leaders, restored_at_us: Some(10), ..Experiment::default() };
+        assert_eq!(Vec::from_iter(elections(&experiment).iter().map(|election| election.at_us)), [12, 15]);
     }
 
     /// Catches an availability that is rounded up to 100 %, and a stale age that is rounded down to zero.
