@@ -180,13 +180,13 @@ export function advanceClocks() {
     run: async () => {
       const { moved, problem } = await act('clock', { by_ms: Number(days.value) * 86_400_000 });
       // The dialog closes, because a second attempt would move the other clocks again.
-      return problem ? { message: `${describeClocks(moved)}, but ${problem}`, remaining: keyrumCommand('clock', 'level') } : describeClocks(moved);
+      return problem ? { message: `${describeClocks(moved)}, but ${problem.replaceAll('\n', '. ')}`, remaining: keyrumCommand('clock', 'level') } : describeClocks(moved);
     },
   });
 }
 
 export const levelClocks = () => perform(keyrumCommand('clock', 'level'), async () => {
   const { moved, problem } = await act('level', {});
-  if (problem) throw new RequestError(problem);
+  if (problem) throw new RequestError(problem.replaceAll('\n', '. '));
   return moved.length ? `The clocks are level. ${describeClocks(moved)}` : 'The clocks are level';
 });
