@@ -247,6 +247,15 @@ impl ProgramResult {
         let overlaps_call = |fault: &FaultWindow| calls.iter().any(|call| may_affect_call(call, fault));
         let faults = &experiment.faults;
         if problems.is_empty() && !faults.is_empty() && !faults.iter().any(overlaps_call) {
+            if faults
+                .iter()
+                .any(|fault| overlaps_call(&FaultWindow { effects: None, ..fault.clone() }) && fault.skipped.is_none())
+            {
+                let reason = "the application called during the faults, but no fault matched its calls, so the run did \
+                              not test it under faults; check the faults' operations, keys and callers";
+                return CheckResult::unknown("program", reason);
+            }
+
             let seconds = faults[0].from_us.saturating_sub(calls[0].start_us) as f64 / 1e6;
             let reason = format!(
                 "the application made no call to an affected Region while a fault was active, so the run did not test \

@@ -21,7 +21,7 @@ use keyrum_lab::workload::api::outcome_of;
 use keyrum_lab::workload::recorder::{CallStart, Recorder};
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::decision::CallDecision;
-use keyrum_server::http::{Handler, IncomingRequest, body_of, json_body_of};
+use keyrum_server::http::{Breakage, Handler, IncomingRequest, body_of, json_body_of};
 use keyrum_server::metrics::error_of;
 use keyrum_server::protocol::query_response::{account_in, member};
 use keyrum_server::protocol::rpc::Protocol;
@@ -177,7 +177,10 @@ impl InFlightCall<'_> {
 
         let headers = response.headers();
         let is_outcome_unknown = headers.get("x-keyrum-outcome").is_some_and(|outcome| outcome == "unknown");
-        self.outcome = Some(if headers.contains_key(FAULT_HEADER) && !is_outcome_unknown {
+        self.outcome = Some(if response.extensions().get::<Breakage>() == Some(&Breakage::Truncate) {
+            // The response has the status and the body of a success, but the program gets only half of it.
+            Outcome::Unknown(Cause::other("an injected fault cut the response short"))
+        } else if headers.contains_key(FAULT_HEADER) && !is_outcome_unknown {
             // An injected API error reveals nothing about the cluster's state.
             Outcome::NotDone(Cause::other("an injected fault produced the response"))
         } else {

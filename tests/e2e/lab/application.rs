@@ -129,6 +129,22 @@ fn the_tagging_apis_writes_have_their_own_outcomes() {
     assert_eq!(Measurements::of(&experiment).values["failed_calls"], 0.0);
 }
 
+/// Catches a response that counts as served although the application got only half of it, and the advice to keep
+/// calling for an application whose calls the fault did not match.
+#[test]
+fn a_call_is_judged_by_what_the_application_received() {
+    let scenario =
+        |operation: &str| format!("{ONE_NODE}[[fault]]\ninject = 'answer truncate {operation}'\nat = '0s'\n");
+    let wait_for_fault = "until \"$KEYRUM_BIN\" fault status | grep -q 'CreateKey\\|Sign'; do sleep 0.1; done";
+    let program = format!("{wait_for_fault}\n{}", CREATE_KEY.replace("|| exit 9", "|| true"));
+
+    let (output, experiment, _) = run_scenario(&scenario("CreateKey"), &["--", "bash", "-c", &program]);
+    assert_eq!(Measurements::of(&experiment).values["failed_calls"], 1.0, "{output:?}");
+
+    let (output, ..) = run_scenario(&scenario("Sign"), &["--", "bash", "-c", &program]);
+    assert!(super::unwrapped(&lossy_text(&output.stdout)).contains("no fault matched its calls"), "{output:?}");
+}
+
 /// Catches an application that passes although it made no calls or never exited, and an error that does not explain the
 /// fix.
 #[test]
