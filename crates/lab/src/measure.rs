@@ -241,14 +241,25 @@ fn first_success_or_fault_us(experiment: &Experiment) -> Option<u64> {
     success_times.chain(experiment.faults.iter().map(|fault| fault.from_us)).min()
 }
 
+/// Returns whether the clients begin only once the cluster is ready, so that their first calls count too.
+fn begins_when_ready(experiment: &Experiment) -> bool {
+    !experiment.script.is_empty() || experiment.has_application()
+}
+
 /// Returns the period that the timelines cover: from the first measured call or an earlier fault, until the clients
 /// have stopped. It omits the time for which the first calls wait for the cluster to start.
 fn measured_period(experiment: &Experiment, calls: &[LogicalCall<'_>]) -> Period {
     let starts_us = calls.iter().map(|call| call.start_us).chain(experiment.faults.iter().map(|fault| fault.from_us));
-    let ready_us = if experiment.script.is_empty() { first_success_or_fault_us(experiment) } else { None };
+    let ready_us = if begins_when_ready(experiment) { None } else { first_success_or_fault_us(experiment) };
+
+    // An application stops by itself, so the time after both its last call and the last fault hides nothing.
+    let mut stop_us = experiment.load_until_us;
+    if experiment.has_application() {
+        stop_us = stop_us.min(experiment.faults.iter().map(|fault| Period::of(fault).until_us).max().unwrap_or(0));
+    }
     Period {
         from_us: starts_us.min().max(ready_us).unwrap_or(0),
-        until_us: calls.iter().map(|call| call.end_us).fold(experiment.load_until_us, u64::max),
+        until_us: calls.iter().map(|call| call.end_us).fold(stop_us, u64::max),
     }
 }
 

@@ -422,7 +422,10 @@ impl Sweep {
         let names = self.axes.iter().map(|axis| axis.name.clone());
         let statuses = Cell::default().counts().map(|(word, _)| word.to_owned());
         let metrics = csv_results("replay", |metric, (statistic, _)| format!("{}_{statistic}", metric.name));
-        let lines = BTreeSet::from_iter(self.cells.iter().flat_map(Cell::answers).map(|answer| answer.line));
+        let mut lines = BTreeSet::new();
+        if !self.has_application {
+            lines.extend(self.cells.iter().flat_map(Cell::answers).map(|answer| answer.line));
+        }
         let line_names = lines.iter().map(|line| format!("line_{line}"));
         let mut text = csv_row(names.chain(statuses).chain(metrics).chain(line_names));
         for cell in &self.cells {

@@ -265,7 +265,16 @@ impl<'e> Observations<'e> {
     }
 
     pub(super) fn unobserved_percent(&self, kinds: &[CallKind]) -> Option<f64> {
-        let timelines = named_timelines(&self.operation_timelines, kinds);
+        let mut timelines = named_timelines(&self.operation_timelines, kinds);
+        // An application may use a Region only to set up its keys.
+        if self.experiment.has_application()
+            && let Some(first_fault_us) = self.experiment.faults.iter().map(|fault| fault.from_us).min()
+        {
+            let later = self.operations.iter().filter(|operation| operation.end_us >= first_fault_us);
+            let used = BTreeSet::from_iter(later.map(|operation| operation.region));
+            timelines.retain(|(region, _)| used.is_empty() || used.contains(region));
+        }
+
         let all_us = self.measured.length_us() * timelines.len() as u64;
         percent((all_us - timelines.iter().map(|(_, of)| of.observed_us).sum::<u64>()) as f64, all_us)
     }

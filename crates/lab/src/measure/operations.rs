@@ -20,7 +20,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{LogicalCall, PAUSE_US_MAX, Period, STALL_US, elections, first_success_or_fault_us};
+use super::{LogicalCall, PAUSE_US_MAX, Period, STALL_US, begins_when_ready, elections, first_success_or_fault_us};
 use crate::experiment::{Call, Experiment, Outcome, is_write};
 use crate::same_work::has_same_data;
 
@@ -215,10 +215,10 @@ fn to_logical_calls<'e>(experiment: &Experiment, joined: &[Attempts<'e>]) -> Vec
         });
     }
 
-    // A script begins only once the cluster is ready, so its first calls count too.
     let from_us = first_success_or_fault_us(experiment);
-    let is_scripted = !experiment.script.is_empty();
-    calls.retain(|call| (is_scripted || Some(call.end_us) > from_us) && call.start_us < experiment.load_until_us);
+    let counts_first_calls = begins_when_ready(experiment);
+    calls
+        .retain(|call| (counts_first_calls || Some(call.end_us) > from_us) && call.start_us < experiment.load_until_us);
     calls
 }
 

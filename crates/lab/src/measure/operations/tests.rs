@@ -121,6 +121,17 @@ fn a_wait_weighs_only_its_own_thread() {
     }
 }
 
+/// Catches an availability that is called partly observed because of a Region that served only the setup, or because of
+/// the time after the application's exit. Also catches a first call that is not counted.
+#[test]
+fn an_applications_setup_and_exit_hide_nothing() {
+    let mut attempts = vec!["50 60 e setup DescribeKey a ok".to_owned()];
+    attempts.extend((100..9_000).step_by(100).map(|at| format!("{at} {} u {at} Encrypt a ok", at + 5)));
+    let mut run = Experiment { load_until_us: 20_000_000, ..application(&attempts.join(", ")) };
+    run.calls.retain(|call| call.client == 1);
+    assert_eq!(measure(&run, ["read_unobserved_percent", "calls"]), [0.0, 90.0]);
+}
+
 /// Catches a built-in client's fallback that is not joined, and its probe of another Region that is.
 #[test]
 fn a_built_in_client_marks_its_fallback() {
