@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_state::{Key, KeyRef, State};
+use keyrum_state::{IdentityName, Key, KeyRef, State};
 use keyrum_types::{KeyState, MaterialId, MultiRegionRole};
 
 use crate::experiment::{DEFAULT_ACCOUNT, Loss};
@@ -132,7 +132,10 @@ fn facts(state: &State) -> Facts {
         add("key stores", format!("key store {}", store.id), store.name.clone());
     }
     for (name, version) in state.identity_versions().versions {
-        if let Some(hash) = version.contents {
+        // Keyrum creates its session keys by itself, so they are no change of the user's.
+        if let Some(hash) = version.contents
+            && !matches!(name, IdentityName::SessionKey(_))
+        {
             add("identities", name.to_string(), hash.to_string());
         }
     }
