@@ -18,6 +18,8 @@
 //! Trade-off: if an application sends equal requests to two Regions anyway, those to one stand in for the other's
 //! failures. No observer of its requests can tell that from a fallback.
 
+mod hedges;
+
 use std::collections::BTreeMap;
 
 use super::{LogicalCall, PAUSE_US_MAX, Period, STALL_US, begins_when_ready, elections, first_success_or_fault_us};
@@ -36,9 +38,11 @@ const ESTIMATED_THREADS_MAX: usize = 256;
 /// Says what counts as one call of an application, wherever its metrics are shown.
 pub(crate) const OPERATIONS_RULE: &str = "Each operation of the application counts as one call, with its SDK's retries \
     and its fallback. A call is the fallback of a failed read or cryptographic call if it is the same KMS operation on \
-    the same data, in another Region, within 2 s. It joins at most one operation, and serves it only if it succeeds.";
+    the same data, in another Region, within 2 s. It joins at most one operation, and serves it only if it succeeds. \
+    So does a hedged request.";
 
 /// Attempts that count as one.
+#[derive(Clone)]
 struct Attempts<'e> {
     first: &'e Call,
     last: &'e Call,
@@ -77,10 +81,14 @@ impl<'e> Attempts<'e> {
 
     /// Returns whether a call that begins later, within the window, can be the fallback of this failed operation.
     fn can_fall_back_to(&self, call: &Self) -> bool {
+        call.end_us + HANG_UP_DELAY_US >= self.end_us && self.is_repeated_elsewhere_by(call)
+    }
+
+    /// Returns whether a call does this one's work in a Region that this one has not tried.
+    fn is_repeated_elsewhere_by(&self, call: &Self) -> bool {
         let region = call.first.region.as_str();
         region != self.last.region
             && !self.earlier_regions.contains(&region)
-            && call.end_us + HANG_UP_DELAY_US >= self.end_us
             && call.first.operation == self.last.operation
             && has_same_data(&call.first.input, &self.last.input)
     }
@@ -93,7 +101,18 @@ pub(super) fn measured_calls(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
 
 /// Returns the measured operations. Each belongs to the Region that it tried first.
 pub(super) fn measured_operations(experiment: &Experiment) -> Vec<LogicalCall<'_>> {
-    to_logical_calls(experiment, &join_fallbacks(experiment, join_retries(experiment)))
+    let calls = join_retries(experiment);
+    if !experiment.has_application() {
+        return to_logical_calls(experiment, &join_fallbacks(experiment, calls));
+    }
+
+    let mut operations = join_fallbacks(experiment, calls.clone());
+    let hedged = hedges::targets(experiment, &calls, &operations);
+    if !hedged.is_empty() {
+        // The hedges go first now, because an original that fails late would take another call's hedge for its fallback.
+        operations = join_fallbacks(experiment, hedges::join(experiment, calls, &hedged));
+    }
+    to_logical_calls(experiment, &operations)
 }
 
 /// Joins the attempts of the measured clients into calls, in order of their start.

@@ -132,6 +132,25 @@ fn an_applications_setup_and_exit_hide_nothing() {
     assert_eq!(measure(&run, ["read_unobserved_percent", "calls"]), [0.0, 90.0]);
 }
 
+/// Catches a hedging application that is measured by the responses that it did not wait for, and one thread's calls that
+/// hide the waits of another, which uses another Region.
+#[test]
+fn a_hedge_ends_its_operation() {
+    for original in ["ok", "fails"] {
+        let operation = |at: u64| {
+            format!("{at} {} u {at} Encrypt a {original}, {} {} e {at}e Encrypt a ok", at + 2_000, at + 150, at + 160)
+        };
+        let run = application(&Vec::from_iter((100..6_100).step_by(200).map(operation)).join(", "));
+        let measured = measure(&run, ["calls", "failed_calls", "fallback_calls", "p99_ms"]);
+        assert_eq!(measured, [30.0, 0.0, 30.0, 160.0], "{original}");
+    }
+
+    let slow = (100..8_100).step_by(2_000).map(|at| format!("{at} {} u {at} Encrypt a ok", at + 1_990));
+    let other = (150..8_100).step_by(100).map(|at| format!("{at} {} e {at}e Encrypt a ok", at + 5));
+    let run = application(&Vec::from_iter(slow.chain(other)).join(", "));
+    assert_eq!(measure(&run, ["fallback_calls", "max_ms"]), [0.0, 1_990.0]);
+}
+
 /// Catches a built-in client's fallback that is not joined, and its probe of another Region that is.
 #[test]
 fn a_built_in_client_marks_its_fallback() {
