@@ -54,8 +54,16 @@ const DEFAULT_METRICS: [&str; 8] = [
 ];
 
 /// The metrics that take their place if the run tests an application.
-const APPLICATION_METRICS: [&str; 7] =
-    ["availability_percent", "p50_ms", "p99_ms", "calls", "failed_calls", "retried_calls", "fallback_calls"];
+const APPLICATION_METRICS: [&str; 8] = [
+    "availability_percent",
+    "p50_ms",
+    "p99_ms",
+    "calls",
+    "failed_calls",
+    "rejected_calls",
+    "retried_calls",
+    "fallback_calls",
+];
 
 /// How much of a run that passed is printed. Any other run is printed in full.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
