@@ -211,6 +211,22 @@ fn a_failed_application_has_no_figures() {
     assert_eq!(sweep["cells"][1]["measurements"]["calls"], Value::Null, "{sweep}");
 }
 
+/// Catches an application that looks available because it gave up early in the fault.
+#[test]
+fn an_application_that_stops_early_has_no_figures() {
+    let directory = tempfile::tempdir().unwrap();
+    let scenario = "title = 't'\nminutes = 0.06\n[topology]\nregions = 1\nnodes = 1\n\
+                    [[fault]]\ninject = 'answer slow=1ms'\nat = '0s'\nfor = '3s'";
+    std::fs::write(directory.path().join("s.toml"), scenario).unwrap();
+    let wait_for_fault = "until \"$KEYRUM_BIN\" fault status | grep -q 1ms; do sleep 0.1; done";
+    std::fs::write(directory.path().join("app.sh"), format!("{wait_for_fault}{}", super::run::CREATE_KEY)).unwrap();
+
+    let output = shell(directory.path(), "keyrum lab sweep s.toml --vary values.a=1 --seeds 1 -- bash app.sh");
+    let stdout = super::unwrapped(&lossy_text(&output.stdout));
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    assert!(stdout.contains("stopped calling") && !stdout.contains("availability"), "{stdout}");
+}
+
 /// Catches a value that does not reach the application, and metrics that differ from what its threads saw, because they
 /// count its retries, its fallbacks or the calls of the scenario's script.
 #[test]

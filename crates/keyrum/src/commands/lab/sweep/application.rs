@@ -3,10 +3,11 @@
 //! The runs take turns, because parallel ones would compete for the machine, and distort each other's latencies.
 
 use keyrum_control::signals::Signals;
-use keyrum_lab::experiment::{CheckVerdict, Experiment};
+use keyrum_lab::experiment::{CheckVerdict, Experiment, Status};
 use keyrum_lab::formatting::shell_quote;
 use keyrum_lab::measure::Measurements;
 use keyrum_lab::outputs::{Outputs, fold, print_warnings};
+use keyrum_lab::state_checks::Finding;
 use keyrum_lab::summary::Summary;
 use keyrum_lab::sweep::{Cell, Sweep};
 use keyrum_runner::RunOptions;
@@ -16,6 +17,9 @@ use keyrum_terminal::output;
 use crate::Failure;
 use crate::cli::LabSweep;
 use crate::commands::lab::deployment;
+
+/// How long before the end of the faults an application's last call may end, because it pauses between its calls.
+const EARLY_STOP_US: u64 = 1_000_000;
 
 /// Runs every cell with each seed, until a signal interrupts the sweep.
 pub(super) async fn run(args: &LabSweep, sweep: &mut Sweep) -> Result<(), Failure> {
@@ -87,6 +91,11 @@ fn prepare(args: &LabSweep, sweep: &mut Sweep) -> Result<Vec<CellRuns>, Failure>
 /// Adds a run to its cell. The scenario's question is about its own clients, so the answer has only metrics.
 fn record(cell: &mut Cell, experiment: &Experiment, seed: u64, args: &LabSweep) {
     let conclusion = experiment.conclusion();
+    if conclusion.status == Status::Passed
+        && let Some(reason) = early_stop(experiment)
+    {
+        return cell.add_result(seed, Status::Inconclusive, Some(&reason), experiment.replay.clone());
+    }
     cell.add_result(seed, conclusion.status, conclusion.reasons.first(), experiment.replay.clone());
 
     // An application that crashed or missed the faults has met few of them, so its figures would look too good.
@@ -96,4 +105,22 @@ fn record(cell: &mut Cell, experiment: &Experiment, seed: u64, args: &LabSweep) 
         cell.summary.merge(&Summary::of(experiment, seed, None, &args.view.metrics, adds_defaults));
         cell.add_measurements(Measurements::of(experiment));
     }
+}
+
+/// Returns why a run cannot be compared with the others, if its application stopped calling before the faults ended.
+fn early_stop(experiment: &Experiment) -> Option<Finding> {
+    let timed = experiment.faults.iter().filter(|fault| fault.scheduled && fault.is_timed);
+    let faults_until_us = timed.filter_map(|fault| fault.until_us).max()?;
+    let calls = experiment.calls.iter().filter(|call| experiment.is_by_application(call));
+    let early_us = faults_until_us.saturating_sub(calls.filter_map(|call| call.end_us).max()?);
+    if early_us <= EARLY_STOP_US {
+        return None;
+    }
+
+    let message = format!(
+        "the application stopped calling {:.1} s before the faults ended, so the run has no figures; keep it calling \
+         until then, even after an error",
+        early_us as f64 / 1e6
+    );
+    Some(Finding::new("program", message))
 }
