@@ -13,8 +13,14 @@ use std::time::Duration;
 use keyrum_control::faults::{self, ActiveFault, FaultInjector, FaultReport};
 use keyrum_control::supervisor::protocol::ProcessInfo;
 use keyrum_lab::experiment::FaultWindow;
+use keyrum_lab::formatting::list;
 use keyrum_lab::scenario::FaultKind;
+use keyrum_lab::scenario::effect::{Effect, cut_links};
 use keyrum_peers::NodeName;
+use keyrum_peers::faults::{Direction, Fault, FaultScope};
+
+/// Nodes of a Region that stop within this time count as one fault, because one command stops them in turn.
+const SAME_STOP_US: u64 = 1_000_000;
 
 /// Tracks the faults that the program injected. Clones share their state.
 #[derive(Clone, Default)]
@@ -66,13 +72,70 @@ pub(crate) enum StopKind {
     Paused,
 }
 
-/// Returns the name that scenarios use for the kind of an active fault.
-fn scenario_kind(fault: &ActiveFault) -> String {
-    match &*fault.fault {
-        // In a scenario, `delay` holds back messages between Regions, and added latency is called `slow`.
-        "delay" => FaultKind::Slow.name().to_owned(),
-        other => other.to_owned(),
+/// Returns the kind that a scenario would give a node's part of a fault, if its name is not that of the part.
+fn scenario_kind(node: &NodeName, part: &Fault) -> Option<FaultKind> {
+    let is_between_regions = |with: &FaultScope| match with {
+        FaultScope::OtherRegions => true,
+        FaultScope::These(ends) => ends.iter().all(|end| end.region != node.region),
+        FaultScope::Nodes | FaultScope::Clients => false,
+    };
+    Some(match part {
+        Fault::Cut { with, .. } if is_between_regions(with) => FaultKind::Sever,
+        Fault::Cut { with: FaultScope::Clients, .. } => FaultKind::CutClient,
+        Fault::Cut { with: FaultScope::Nodes, direction: Direction::Both } => FaultKind::Isolate,
+        Fault::Cut { with: FaultScope::Nodes, .. } => FaultKind::OneWay,
+        Fault::Cut { .. } => FaultKind::CutPair,
+        Fault::Delay { with, .. } if is_between_regions(with) => FaultKind::Distant,
+        Fault::Delay { .. } => FaultKind::Slow,
+        _ => return None,
+    })
+}
+
+/// Returns the window of one part of a fault, in a cluster of `nodes`.
+fn window_of(part: &ActiveFault, nodes: &[NodeName], author: Author, now_us: u64) -> FaultWindow {
+    let mut window = FaultWindow {
+        kind: part.fault.clone().into(),
+        description: format!("injected by {}, {}: {}", author.name(), part.holder, part.description),
+        from_us: now_us.saturating_sub(part.since_ms * 1_000),
+        is_holding_partition: ["cut", "outage"].contains(&part.fault.as_str()),
+        ..FaultWindow::default()
+    };
+
+    if let Ok(node) = part.holder.parse::<NodeName>() {
+        window.region = Some(node.region.to_string());
+        window.nodes.push(node.id);
+        if let Some(active) = part.on_node() {
+            if let Some(kind) = scenario_kind(&node, &active.fault) {
+                window.kind = kind.name().into();
+                window.written_as = Some(part.fault.clone());
+            }
+            window.cut_links = cut_links(&[Effect::Service(vec![node], active.fault)], nodes);
+        }
+    } else if let Some(active) = part.at_endpoint() {
+        window.region = active.fault.region.map(|region| region.to_string());
     }
+    window
+}
+
+/// Adds the window of a further part to that of its fault.
+fn add_part(window: &mut FaultWindow, part: FaultWindow, holder: &str) {
+    if window.region == part.region {
+        window.nodes.extend(part.nodes);
+    } else {
+        window.region = None;
+        window.nodes.clear();
+    }
+
+    // An outage also has a part on the endpoint. Only a shape cuts links at more than two nodes.
+    if part.kind == FaultKind::Outage.name() {
+        window.kind = part.kind;
+    } else if window.kind == FaultKind::CutPair.name() && window.nodes.len() > 2 {
+        window.kind = FaultKind::Halves.name().into();
+    }
+
+    window.description += &format!(", also on {holder}");
+    window.cut_links.extend(part.cut_links);
+    window.is_holding_partition |= part.is_holding_partition;
 }
 
 impl ProgramFaults {
@@ -163,42 +226,45 @@ impl TrackerState {
 
     /// Updates the windows from a report of the active faults. A fault stays active while its node does not respond.
     fn observe_faults(&mut self, report: &FaultReport, now_us: u64) {
-        let author = self.author.name();
-        let windows = &mut self.windows;
+        let nodes = Vec::from_iter(report.nodes.iter().map(|node| node.node.clone()));
 
-        // Open a window for each new fault of the program, and update the effect counts.
-        for fault in report.faults.iter().filter(|fault| !self.lab_fault_numbers.contains(&fault.number)) {
-            let entry = self.active_faults.entry((fault.number, fault.holder.clone()));
-            let index = *entry.or_insert_with(|| {
-                let node = fault.holder.parse::<NodeName>().ok();
-                windows.push(FaultWindow {
-                    kind: scenario_kind(fault).into(),
-                    written_as: Some(fault.fault.clone()).filter(|name| *name != scenario_kind(fault)),
-                    description: format!("injected by {author}, {}: {}", fault.holder, fault.description),
-                    region: node.as_ref().map(|node| node.region.to_string()),
-                    nodes: node.iter().map(|node| node.id).collect(),
-                    from_us: now_us.saturating_sub(fault.since_ms * 1_000),
-                    until_us: None,
-                    effects: None,
-                    is_holding_partition: ["cut", "outage"].contains(&fault.fault.as_str()),
-                    ..FaultWindow::default()
-                });
-                windows.len() - 1
-            });
-            // Effects after the last poll are unknown, so a count of zero does not prove that the fault had no effect.
-            windows[index].effects = Some(fault.effect_count).filter(|effects| *effects > 0);
+        // Give each new part of the program's faults a window, which all parts of one fault share.
+        let mut effects_by_window: BTreeMap<usize, u64> = BTreeMap::new();
+        for part in report.faults.iter().filter(|part| !self.lab_fault_numbers.contains(&part.number)) {
+            let key = (part.number, part.holder.clone());
+            if !self.active_faults.contains_key(&key) {
+                let window = window_of(part, &nodes, self.author, now_us);
+                let sibling = self.active_faults.iter().find(|((number, _), _)| *number == part.number);
+                let index = sibling.map_or(self.windows.len(), |(_, index)| *index);
+                match self.windows.get_mut(index) {
+                    Some(shared) => add_part(shared, window, &part.holder),
+                    None => self.windows.push(window),
+                }
+                self.active_faults.insert(key.clone(), index);
+            }
+            *effects_by_window.entry(self.active_faults[&key]).or_default() += part.effect_count;
         }
 
-        // Close the windows of the faults that are no longer reported.
-        self.active_faults.retain(|(number, holder), index| {
+        // Effects after the last poll are unknown, so a count of zero does not prove that the fault had no effect.
+        for (index, effects) in effects_by_window.into_iter().filter(|(_, effects)| *effects > 0) {
+            self.windows[index].effects = self.windows[index].effects.max(Some(effects));
+        }
+
+        self.active_faults.retain(|(number, holder), _| {
             let is_unreachable = report.nodes.iter().any(|node| node.node.to_string() == *holder && !node.responds);
-            let mut active = report.faults.iter();
-            let continues = is_unreachable || active.any(|fault| fault.number == *number && fault.holder == *holder);
-            if !continues {
-                windows[*index].until_us = Some(now_us);
-            }
-            continues
+            is_unreachable || report.faults.iter().any(|part| part.number == *number && part.holder == *holder)
         });
+        self.end_inactive_windows(now_us);
+    }
+
+    /// Ends each window whose last part or stop has ended.
+    fn end_inactive_windows(&mut self, now_us: u64) {
+        let active = self.active_windows();
+        for (index, window) in self.windows.iter_mut().enumerate() {
+            if !active.contains(&index) {
+                window.until_us.get_or_insert(now_us);
+            }
+        }
     }
 
     /// Records the program's new kills and pauses of a node, and ends them once the node runs again.
@@ -207,32 +273,45 @@ impl TrackerState {
         for (stop, count, kind) in
             [(StopKind::Killed, process.kills, FaultKind::Crash), (StopKind::Paused, process.pauses, FaultKind::Pause)]
         {
-            let name = if stop == StopKind::Killed { "kill" } else { kind.name() };
             let key = (node.clone(), stop);
             let by_lab = self.lab_stops.get(&key).copied().unwrap_or(0);
             let recorded = self.recorded_stops.entry(key.clone()).or_default();
             if count > by_lab + *recorded {
                 *recorded = count - by_lab;
-                self.active_stops.insert(key.clone(), self.windows.len());
-                self.windows.push(FaultWindow {
-                    kind: kind.name().into(),
-                    description: format!("{name} of {node} by {}", self.author.name()),
-                    written_as: (name != kind.name()).then(|| name.to_owned()),
-                    region: Some(node.region.to_string()),
-                    nodes: vec![node.id],
-                    from_us: now_us,
-                    until_us: None,
-                    effects: Some(1),
-                    ..FaultWindow::default()
-                });
+                let index = self.add_stop(node, stop, kind, now_us);
+                self.active_stops.insert(key.clone(), index);
             }
-
-            if process.is_running()
-                && let Some(index) = self.active_stops.remove(&key)
-            {
-                self.windows[index].until_us = Some(now_us);
+            if process.is_running() {
+                self.active_stops.remove(&key);
             }
         }
+        self.end_inactive_windows(now_us);
+    }
+
+    /// Adds a node to the window of a stop that has just begun in its Region, or to a new one. Returns the window's index.
+    fn add_stop(&mut self, node: &NodeName, stop: StopKind, kind: FaultKind, now_us: u64) -> usize {
+        let name = if stop == StopKind::Killed { "kill" } else { kind.name() };
+        let sibling = self.active_stops.iter().find(|((other, other_stop), index)| {
+            let is_recent = now_us < self.windows[**index].from_us + SAME_STOP_US;
+            other != node && other.region == node.region && *other_stop == stop && is_recent
+        });
+        let index = sibling.map_or(self.windows.len(), |(_, index)| *index);
+        if index == self.windows.len() {
+            self.windows.push(FaultWindow {
+                kind: kind.name().into(),
+                written_as: (name != kind.name()).then(|| name.to_owned()),
+                region: Some(node.region.to_string()),
+                from_us: now_us,
+                effects: Some(1),
+                ..FaultWindow::default()
+            });
+        }
+
+        let window = &mut self.windows[index];
+        window.nodes.push(node.id);
+        let stopped = list(window.nodes.iter().map(|id| format!("{}/{id}", node.region)));
+        window.description = format!("{name} of {stopped} by {}", self.author.name());
+        index
     }
 }
 

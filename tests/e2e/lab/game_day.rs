@@ -4,7 +4,10 @@ use std::fs::File;
 use std::process::Command;
 
 use keyrum_lab::experiment::Experiment;
+use keyrum_lab::measure::Measurements;
 use keyrum_tests::{combined_output, keyrum};
+
+use crate::lab::run::{CREATE_KEY, run_scenario};
 
 /// Its `minutes` end long before the shell does.
 const SCENARIO: &str = "title = 'game day'\nminutes = 0.05\nprogram_limit = '100ms'\n\
@@ -31,8 +34,20 @@ fn a_shell_gets_the_checked_history_and_the_report() {
     let read = |name: &str| std::fs::read_to_string(path(name)).unwrap();
     let experiment: Experiment = serde_json::from_str(&read("game-day-2.json")).unwrap();
     let faults = Vec::from_iter(experiment.faults.iter().map(|fault| &fault.description));
-    assert!(faults.len() == 3 && faults.iter().all(|fault| fault.ends_with("by the user")), "{faults:?}");
+    assert!(faults.len() == 1 && faults.iter().all(|fault| fault.ends_with("by the user")), "{faults:?}");
     assert!(experiment.check_results.iter().any(|result| result.checker == "durable"), "{}", combined_output(&output));
     assert!(read("game-day-2.html").contains("by the user"));
     assert_eq!(read("game-day.html"), "earlier");
+}
+
+/// Catches a partition by hand to which the metrics attribute no election.
+#[test]
+fn a_leader_that_is_cut_off_by_hand_has_a_failover() {
+    let program = format!("{CREATE_KEY}\n\"$KEYRUM_BIN\" fault cut us-east-1/leader");
+    let scenario = "title = 't'\nminutes = 0.1\n[topology]\nregions = 1";
+    let (output, experiment, _) = run_scenario(scenario, &["--", "bash", "-c", &program]);
+
+    let [cut] = &experiment.faults[..] else { panic!("{output:?}") };
+    assert!(cut.kind == "isolate" && cut.cut_links.len() == 4, "{cut:?}");
+    assert!(Measurements::of(&experiment).values.contains_key("failover_ms"), "{:?}", experiment.leaders);
 }
