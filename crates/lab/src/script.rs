@@ -158,6 +158,8 @@ struct Statement {
     save_as: Option<String>,
     /// The limit of a `within` prefix. The line is retried until it succeeds or this time has passed.
     within: Option<Duration>,
+    /// For how long a `within` line must go on succeeding. With `finally`, that is as long as a read can lag.
+    holds_for: Duration,
     action: Action,
 }
 

@@ -336,8 +336,8 @@ impl ScriptRun {
     }
 
     /// Adds one execution of a line to the line's step, and creates the step on the first execution.
-    fn record_step(&self, statement: &Statement, start_us: u64, mut result: LineResult) {
-        let elapsed_us = self.context.recorder.now_us() - start_us;
+    fn record_step(&self, statement: &Statement, start_us: u64, end_us: u64, mut result: LineResult) {
+        let elapsed_us = end_us - start_us;
         let has_failed = matches!(result.value, Some(LineValue::Stopped(_)));
         let is_wait = statement.role() == StepRole::Wait || matches!(statement.action, Action::Settle | Action::Join);
         if is_wait && !has_failed {
@@ -359,7 +359,7 @@ impl ScriptRun {
         if let Action::Sleep(duration) = &statement.action {
             step.longest_us = step.longest_us.max(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
         }
-        result.end_us = start_us + elapsed_us;
+        result.end_us = end_us;
         result.add_to(step);
     }
 }

@@ -253,13 +253,19 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Parses a line of the form `[within DURATION] [NAME =] ACTION`.
+    /// Parses a line of the form `[within DURATION [finally]] [NAME =] ACTION`.
     fn parse_statement(&mut self, line: usize, all_words: &[String]) -> Result<Statement, String> {
         let (within, words) = match all_words {
             [within, limit, rest @ ..] if within == "within" => {
                 (Some(parse_script_duration(limit.trim_end_matches(':'))?), rest)
             }
             _ => (None, all_words),
+        };
+        let (holds_for, words) = match words {
+            [word, next, ..] if within.is_some() && word == "finally" && next != "=" => {
+                (self.scenario.topology.deployment().emulation.propagation_delay(), &words[1..])
+            }
+            _ => (Duration::ZERO, words),
         };
         let (name, words) = match words {
             [name, equals, rest @ ..] if equals == "=" => (Some(name.clone()), rest),
@@ -305,7 +311,7 @@ impl Parser<'_> {
         if let Some(name) = &name {
             self.declare_variable(name, &action)?;
         }
-        Ok(Statement { line, text: all_words.join(" "), save_as: name, within, action })
+        Ok(Statement { line, text: all_words.join(" "), save_as: name, within, holds_for, action })
     }
 
     fn is_in_clients(&self) -> bool {

@@ -145,14 +145,14 @@ impl<'s> ScriptClient<'s> {
         self.delay_start(&statement.action).await;
         let start_us = wait_start_us.unwrap_or_else(|| run.context.recorder.now_us());
         let result = match statement.within {
-            None => self.execute_action(statement).await,
+            None => self.execute_action(statement).await.map(|done| (done, run.context.recorder.now_us())),
             Some(limit) => self.execute_within(limit, statement).await,
         };
         let earlier = std::mem::take(&mut self.earlier_results);
         match result {
-            Ok((value, result)) => {
+            Ok(((value, result), end_us)) => {
                 self.variables.extend(statement.save_as.clone().map(|name| (name, value)));
-                run.record_step(statement, start_us, LineResult { earlier, ..result });
+                run.record_step(statement, start_us, end_us, LineResult { earlier, ..result });
                 Some(())
             }
             Err(error) => self.stop(statement, start_us, error),
@@ -178,24 +178,36 @@ impl<'s> ScriptClient<'s> {
             LineError::Untested(message) => (message, None),
         };
         let result = LineResult::new(LineValue::Stopped(result), format!("{STOPPED}: {message}"));
-        self.run.record_step(statement, start_us, result);
+        self.run.record_step(statement, start_us, self.run.context.recorder.now_us(), result);
         self.run.failure.replace(Some((statement.line, error)));
         None
     }
 
-    /// Retries a statement after each mismatch, until it succeeds or `limit` has passed.
+    /// Retries a statement after each mismatch, until it succeeds for long enough or `limit` has passed. Also returns the
+    /// time of the first of those successes.
     async fn execute_within(
         &mut self,
         limit: Duration,
         statement: &Statement,
-    ) -> Result<(Value, LineResult), LineError> {
-        let deadline = Instant::now() + limit;
+    ) -> Result<((Value, LineResult), u64), LineError> {
+        let deadline = Instant::now() + limit + statement.holds_for;
         self.last_mismatch = None;
         let tries = async {
+            let mut first_success = None;
             loop {
                 match self.execute_action(statement).await {
-                    Err(error @ LineError::Mismatch { .. }) => self.last_mismatch = Some(error),
-                    result => return result,
+                    Ok(done) => {
+                        let recorder = &self.run.context.recorder;
+                        let (since, at_us) = *first_success.get_or_insert_with(|| (Instant::now(), recorder.now_us()));
+                        if since.elapsed() >= statement.holds_for {
+                            return Ok((done, at_us));
+                        }
+                    }
+                    Err(error @ LineError::Mismatch { .. }) => {
+                        first_success = None;
+                        self.last_mismatch = Some(error);
+                    }
+                    Err(error) => return Err(error),
                 }
                 sleep(POLL_INTERVAL).await;
             }
