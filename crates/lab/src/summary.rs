@@ -56,10 +56,10 @@ const DEFAULT_METRICS: [&str; 8] = [
 /// The metrics that take their place if the run tests an application.
 const APPLICATION_METRICS: [&str; 8] = [
     "availability_percent",
+    "failed_calls",
     "p50_ms",
     "p99_ms",
     "calls",
-    "failed_calls",
     "rejected_calls",
     "retried_calls",
     "fallback_calls",

@@ -126,7 +126,9 @@ impl Override {
             && !has_application
             && root.get("values").is_none_or(|values| values.get_ref().get(name).is_none())
         {
-            return Err(format!("the scenario's [values] table has no `{name}`; add it to the file"));
+            return Err(format!(
+                "the scenario's [values] table has no `{name}`; add it to the file, or put your application after `--`"
+            ));
         }
 
         match path[..] {

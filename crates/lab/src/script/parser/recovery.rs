@@ -18,6 +18,9 @@ impl Parser<'_> {
             ["restore", backup, ref regions @ ..] if self.variable_type(backup) == Some(VariableType::Backup) => {
                 self.parse_restore(&backup[1..], regions)
             }
+            ["restore", backup, ..] if backup.starts_with('$') => {
+                Err(format!("{backup} is not a backup; save one with `{} = backup` before this line", &backup[1..]))
+            }
             ["restore", ..] => {
                 usage("`restore $NAME REGION` after `NAME = backup`, or `restore $NAME` for all Regions")
             }
