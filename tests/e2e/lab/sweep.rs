@@ -200,10 +200,10 @@ fn a_failed_application_has_no_figures() {
     let directory = tempfile::tempdir().unwrap();
     let scenario = "title = 't'\nminutes = 0.05\n[topology]\nregions = 1\nnodes = 1";
     std::fs::write(directory.path().join("s.toml"), scenario).unwrap();
-    let program = format!("{}\nexit $KEYRUM_LAB_VALUES_STATUS", super::run::CREATE_KEY);
+    let program = format!("{}\nexit $KEYRUM_LAB_VALUES_POLICY", super::run::CREATE_KEY);
     std::fs::write(directory.path().join("app.sh"), program).unwrap();
 
-    let line = "keyrum lab sweep s.toml --vary values.status=0,3 --seeds 1 --json -o r.html -- bash app.sh";
+    let line = "keyrum lab sweep s.toml --vary values.policy=0,3 --seeds 1 --json -o r.html -- bash app.sh";
     let output = shell(directory.path(), line);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let sweep: Value = serde_json::from_slice(&output.stdout).unwrap();
