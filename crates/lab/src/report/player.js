@@ -41,11 +41,14 @@ function player(page) {
     }
     return list[low - 1];
   };
-  // Where roles were not noted, a node that knows no leader is all that can be told.
+  const isStopped = (node, at) =>
+    faults.some((fault) => fault.stops && fault.from <= at && at < untilOf(fault) && hits(fault, node.region, node.node));
+  // A run on real processes notes no roles. A node that reports no leader is then down if a fault has stopped it.
   function standing(node, at) {
     const seen = last(node.seen, at), noted = last(node.roles, at);
     const leader = seen?.leader ?? null;
-    const told = leader === null ? 'alone' : leader === node.node ? 'leader' : 'follower';
+    const leaderless = isStopped(node, at) ? 'down' : 'alone';
+    const told = leader === null ? leaderless : leader === node.node ? 'leader' : 'follower';
     const role = noted?.role ?? (node.roles.length || !seen ? 'absent' : told);
     return { role: role === 'follower' && leader === null ? 'alone' : role, leader, term: seen?.term ?? 0 };
   }

@@ -123,6 +123,18 @@ fn experiment_text_is_never_interpreted_as_markup() {
     assert!(strings.iter().any(|text| *text == HOSTILE));
 }
 
+/// Catches a playback of real processes that cannot tell a killed node from one that only knows no leader.
+#[test]
+fn the_playback_knows_which_faults_stop_nodes() {
+    for (kind, skipped, stops) in
+        [("crash", None, true), ("blackout", None, true), ("isolate", None, false), ("crash", Some("no node"), false)]
+    {
+        let fault = FaultWindow { kind: kind.into(), skipped: skipped.map(str::to_owned), ..FaultWindow::default() };
+        let page = html(&Experiment { faults: vec![fault], ..Experiment::default() });
+        assert_eq!(embedded_data(&page)["faults"][0]["stops"], stops, "{kind}");
+    }
+}
+
 /// Catches a report that can load external resources, or run anything but its own script.
 #[test]
 fn a_report_loads_no_external_resources() {

@@ -12,6 +12,7 @@ use super::key_states::key_name;
 use super::text::{format_outcome, format_value, truncate_at_line};
 use crate::animation::Animation;
 use crate::experiment::{Call, Experiment, FaultWindow, LeaderObservation, MemberObservation, Outcome};
+use crate::scenario::{FaultKind, RecordedFault};
 
 /// The maximum total size of all request and response texts. It keeps a report of 10,000 calls under 3 MB. The texts of
 /// calls that belong to a violation may exceed this budget.
@@ -118,10 +119,13 @@ struct Fault<'a> {
     from: u64,
     until: Option<u64>,
     effects: Option<u64>,
+    /// Whether the fault ends the processes of its nodes.
+    stops: bool,
 }
 
 impl<'a> Fault<'a> {
     fn of(fault: &'a FaultWindow) -> Self {
+        use FaultKind::{Blackout, Crash, LostWrites, TornWrites};
         Self {
             kind: fault.name(),
             what: &fault.description,
@@ -131,6 +135,7 @@ impl<'a> Fault<'a> {
             from: fault.from_us,
             until: fault.until_us,
             effects: fault.effects,
+            stops: fault.skipped.is_none() && fault.is_any_of(&[Crash, Blackout, LostWrites, TornWrites]),
         }
     }
 }
