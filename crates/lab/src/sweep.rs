@@ -154,16 +154,21 @@ impl Cell {
             return "-".to_owned();
         };
 
-        let applies = |caveat: &Caveat| match caveat {
-            Caveat::OmitsFailures if failures > 0 => true,
-            _ => self.runs.iter().any(|run| run.caveat(metric) == Some(*caveat)),
-        };
         let mut text = format_rounded(spread.median);
-        text.extend(Caveat::ALL.into_iter().filter(applies).map(|caveat| caveat.mark().0));
+        text.extend(self.caveats(metric).into_iter().map(|caveat| caveat.mark().0));
         if measured + failures < self.runs.len() {
             text.push('*');
         }
         text
+    }
+
+    /// Returns the caveats that a metric's value has in any run.
+    pub(crate) fn caveats(&self, metric: &Metric) -> Vec<Caveat> {
+        let applies = |caveat: &Caveat| match caveat {
+            Caveat::OmitsFailures if self.runs.iter().any(|run| run.falls_on_failure(metric.name)) => true,
+            _ => self.runs.iter().any(|run| run.caveat(metric) == Some(*caveat)),
+        };
+        Caveat::ALL.into_iter().filter(applies).collect()
     }
 
     /// Returns the calls behind a share's median. Runs arrive in any order, so the text decides among equal ones.

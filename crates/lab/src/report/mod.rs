@@ -87,7 +87,7 @@ pub(crate) fn html_with(experiment: &Experiment, summary: &Summary) -> String {
         ("title", Html(title).to_string()),
         ("kind", if experiment.simulated { "simulated run" } else { "run on real processes" }.to_owned()),
         ("about", folded("About the scenario", &user_text::paragraphs(&experiment.about))),
-        ("heading", Html(summary.question.as_deref().unwrap_or(title)).to_string()),
+        ("heading", text::heading_html(summary.question.as_deref().unwrap_or(title))),
         ("opening", if has_passed { answer + &result } else { result + &answer }),
         ("player", include_str!("player.html").to_owned()),
         ("verdicts", sections::verdicts(experiment)),

@@ -14,18 +14,18 @@ use std::fmt::Write;
 use super::text::{Html, truncate};
 use crate::experiment::Status;
 use crate::formatting::count;
-use crate::measure::{Metric, Spread, format_rounded};
+use crate::measure::{Caveat, Metric, Spread, format_rounded};
 use crate::summary::Row;
 use crate::sweep::{Sweep, describe_seeds};
 
 const WIDTH: f64 = 360.0;
-const HEIGHT: f64 = 266.0;
+const HEIGHT: f64 = 282.0;
 
 /// The edges of the area inside the axes.
 const LEFT: f64 = 48.0;
 const RIGHT: f64 = WIDTH - 14.0;
 const TOP: f64 = 54.0;
-const BOTTOM: f64 = HEIGHT - 48.0;
+const BOTTOM: f64 = HEIGHT - 64.0;
 
 /// The height of a row of the legend.
 const LEGEND_ROW_HEIGHT: f64 = 20.0;
@@ -55,13 +55,16 @@ pub(super) struct Plot<'s> {
     spreads: Vec<Option<Spread>>,
     /// The number of seeds behind each spread.
     seeds: Vec<usize>,
+    /// The caveats of each spread.
+    caveats: Vec<Vec<Caveat>>,
 }
 
 impl<'s> Plot<'s> {
     pub(super) fn of_metric(sweep: &Sweep, metric: &Metric) -> Self {
         let spreads = sweep.cells.iter().map(|cell| cell.spread(metric)).collect();
         let seeds = sweep.cells.iter().map(|cell| cell.seeds_with(metric)).collect();
-        Self { label: metric.label, unit: metric.unit, spreads, seeds }
+        let caveats = sweep.cells.iter().map(|cell| cell.caveats(metric)).collect();
+        Self { label: metric.label, unit: metric.unit, spreads, seeds, caveats }
     }
 
     /// Returns the plot of a row of the answer, if any cell has a number above zero for it.
@@ -70,7 +73,22 @@ impl<'s> Plot<'s> {
         let numeric = rows.iter().copied().flatten().find(|row| row.spread().is_some_and(|spread| spread.max > 0.0))?;
         let spreads = rows.iter().map(|row| row.and_then(Row::spread)).collect();
         let seeds = rows.iter().map(|row| row.map_or(0, Row::measured_seeds)).collect();
-        Some(Self { label: &numeric.label, unit: &numeric.unit, spreads, seeds })
+        let caveats = rows.iter().map(|row| row.map_or_default(|row| row.caveats.clone())).collect();
+        Some(Self { label: &numeric.label, unit: &numeric.unit, spreads, seeds, caveats })
+    }
+
+    /// Returns the caveats of the dot of one cell, each once. A cell without a value has no dot.
+    fn caveats_of(&self, cell: usize) -> impl Iterator<Item = Caveat> {
+        Caveat::ALL
+            .into_iter()
+            .filter(move |caveat| self.spreads[cell].is_some() && self.caveats[cell].contains(caveat))
+    }
+
+    /// Returns the line that explains the marks beside the dots, such as `! omits failures`.
+    fn caveat_key(&self) -> String {
+        let shown = Vec::from_iter((0..self.spreads.len()).flat_map(|cell| self.caveats_of(cell)));
+        let explain = |caveat: Caveat| format!("{} {}", caveat.mark().0, caveat.words().trim_matches([' ', '(', ')']));
+        Vec::from_iter(Caveat::ALL.into_iter().filter(|caveat| shown.contains(caveat)).map(explain)).join(", ")
     }
 }
 
@@ -254,6 +272,10 @@ fn plot_shapes(sweep: &Sweep, plot: &Plot<'_>) -> String {
     }
 
     svg += &x_labels(sweep, &x_axis);
+    let caveat_key = plot.caveat_key();
+    if !caveat_key.is_empty() {
+        let _ = write!(svg, "<text x=\"{LEFT}\" y=\"{}\" font-weight=\"600\">{caveat_key}</text>", BOTTOM + 54.0);
+    }
 
     let bar_width = if x_axis.is_to_scale { None } else { Some(column_width(sweep) * 0.7 / lines as f64) };
     let spacing = bar_width.unwrap_or((12.0 / lines as f64).min(4.0));
@@ -332,6 +354,15 @@ fn line_shapes(
             format_rounded(spread.max),
             count(seeds, "seed", "seeds")
         );
+        let caveat_marks = String::from_iter(plot.caveats_of(index).map(|caveat| caveat.mark().0));
+        if !caveat_marks.is_empty() {
+            let _ = write!(
+                marks,
+                "<text x=\"{:.1}\" y=\"{:.1}\" font-size=\"14\" font-weight=\"700\" stroke=\"none\">{caveat_marks}</text>",
+                x + 5.0,
+                median - 3.0
+            );
+        }
         if seeds < most_seeds {
             let _ = write!(
                 marks,
@@ -370,6 +401,20 @@ mod tests {
             let expected = order.map_or((false, [0, 1, 2], 50.0), |order| (true, order, 25.0));
             assert_eq!((is_to_scale, [first, second, third], share), expected, "{values}");
         }
+    }
+
+    /// Catches a policy whose latency looks best only because its failed calls are left out.
+    #[test]
+    fn a_latency_without_its_failures_is_marked() {
+        let mut sweep = sweep("policy=patient,short");
+        for (cell, failed) in [(0, 0.0), (1, 116.0)] {
+            let values = [("p99_ms", 50.0), ("failed_calls", failed), ("failed_reads", failed)];
+            let values = values.map(|(name, value)| (name.to_owned(), value)).into();
+            sweep.cells[cell].add_measurements(Measurements { values, ..Measurements::default() });
+        }
+
+        let plot = inline(&sweep, &Plot::of_metric(&sweep, Metric::named("p99_ms").unwrap()));
+        assert!(plot.matches(">!<").count() == 1 && plot.contains(">! omits failures<"), "{plot}");
     }
 
     /// Catches a range of a few seeds that looks like one of all.

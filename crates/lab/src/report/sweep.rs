@@ -6,7 +6,7 @@ use std::fmt::Write;
 
 use super::plot::Plot;
 use super::sections::verdict_line;
-use super::text::Html;
+use super::text::{Html, heading_html};
 use super::{fill_template, folded, plot, source, user_text};
 use crate::experiment::{CheckVerdict, Status};
 use crate::formatting::{count, list};
@@ -67,7 +67,7 @@ pub fn html(sweep: &Sweep) -> String {
 
     let fragments = [
         ("kind", if sweep.has_application { "sweep of an application" } else { "simulated sweep" }.to_owned()),
-        ("heading", Html(sweep.heading()).to_string()),
+        ("heading", heading_html(sweep.heading())),
         ("answer", answer_table(sweep, &answer)),
         ("setup", Html(&Vec::from_iter(setup).join(" ")).to_string()),
         ("title", Html(&sweep.title).to_string()),

@@ -28,6 +28,14 @@ impl fmt::Display for Html<'_> {
     }
 }
 
+/// Returns the HTML of a heading. A browser would break a line at any hyphen, so a name such as `us-east-1` is kept whole.
+pub(super) fn heading_html(text: &str) -> String {
+    let word_html = |word: &str| {
+        if word.contains('-') { format!("<span class=\"whole\">{}</span>", Html(word)) } else { Html(word).to_string() }
+    };
+    Vec::from_iter(text.split(' ').map(word_html)).join(" ")
+}
+
 /// Escapes JSON for a `<script>` element, so that it can neither end the element nor start a comment.
 pub(super) fn escape_for_script(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
@@ -153,6 +161,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    /// Catches a heading that can break inside a Region's name, and one that is not escaped.
+    #[test]
+    fn a_heading_keeps_names_whole() {
+        assert_eq!(heading_html("<a> in <us-east-1>"), "&lt;a&gt; in <span class=\"whole\">&lt;us-east-1&gt;</span>");
+    }
 
     /// Catches durations that are formatted wrongly near a change of unit or precision.
     #[test]

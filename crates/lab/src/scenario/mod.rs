@@ -269,7 +269,7 @@ pub enum ScenarioError {
         cause: std::io::Error,
     },
     /// The contents of the file are invalid.
-    #[error("{}{}: {message} (for an example, run `keyrum lab sim all-faults --print-scenario`)",
+    #[error("{}{}: {message} ({advice})",
         file.display(), line.map_or_else(String::new, |line| format!(", line {line}")))]
     Invalid {
         /// The scenario file.
@@ -278,6 +278,8 @@ pub enum ScenarioError {
         line: Option<usize>,
         /// The description of the problem.
         message: String,
+        /// Where to learn the right form.
+        advice: &'static str,
     },
     /// The file is invalid with the settings from the command line.
     #[error("{}{} with {settings}: {message}", file.display(), line.map_or_else(String::new, |line| format!(", line {line},")))]
@@ -292,6 +294,9 @@ pub enum ScenarioError {
         message: String,
     },
 }
+
+const SETTINGS_ADVICE: &str = "for an example, run `keyrum lab sim all-faults --print-scenario`";
+const SCRIPT_ADVICE: &str = "the manual lists every statement of a script, in docs/reference/script.md";
 
 /// A validation error: its byte offset in the scenario file, and its message.
 type ValidationError = (usize, String);
@@ -324,6 +329,7 @@ impl Scenario {
             file: file.to_owned(),
             line: Some(error.line),
             message: error.problem.to_owned(),
+            advice: SETTINGS_ADVICE,
         })
     }
 
@@ -342,7 +348,7 @@ impl Scenario {
         has_application: bool,
     ) -> Result<Self, ScenarioError> {
         // Builds the error for a problem at a byte offset of the file.
-        let invalid = |offset: Option<usize>, mut message: String| {
+        let invalid_with = |advice: &'static str, offset: Option<usize>, mut message: String| {
             let line = offset
                 .and_then(|offset| text.as_bytes().get(..offset))
                 .map(|before| before.iter().filter(|byte| **byte == b'\n').count() + 1);
@@ -352,10 +358,11 @@ impl Scenario {
 
             let file = file.to_owned();
             match overrides {
-                [] => ScenarioError::Invalid { file, line, message },
+                [] => ScenarioError::Invalid { file, line, message, advice },
                 _ => ScenarioError::Overridden { file, line, settings: list(overrides), message },
             }
         };
+        let invalid = |offset: Option<usize>, message: String| invalid_with(SETTINGS_ADVICE, offset, message);
         let malformed = |error: toml::de::Error| {
             let offset = error.span().map(|span| span.start);
             let mut message = Emulation::complete_key_list(&error.message().replace('\n', ", "));
@@ -409,7 +416,8 @@ impl Scenario {
         // Validate the tables first, because the script is checked against them.
         scenario.check(execution_mode).map_err(|(offset, message)| invalid(Some(offset), message))?;
         let parsed = scenario.parse_script(text, execution_mode, has_application);
-        scenario.parsed = parsed.map_err(|(offset, message)| invalid(Some(offset), message))?.map(Rc::new);
+        let parsed = parsed.map_err(|(offset, message)| invalid_with(SCRIPT_ADVICE, Some(offset), message))?;
+        scenario.parsed = parsed.map(Rc::new);
         Ok(scenario)
     }
 

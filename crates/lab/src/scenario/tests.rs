@@ -448,3 +448,10 @@ fn an_invalid_line_gets_its_usage() {
         assert!(error.contains("; write `"), "{words}: {error}");
     }
 }
+
+/// Catches a mistake in a script that is answered with an example without a script.
+#[test]
+fn a_scripts_error_points_to_its_reference() {
+    let error = parse_lines("script = 'restore $undefined'").unwrap_err();
+    assert!(error.contains("docs/reference/script.md") && !error.contains("all-faults"), "{error}");
+}

@@ -101,7 +101,7 @@ pub(crate) struct Row {
     pub(super) wait_results: Vec<Sample>,
     /// The seeds whose samples are no answer, because their runs did not reach the question.
     pub(super) withheld_seeds: BTreeSet<u64>,
-    pub(super) caveats: Vec<Caveat>,
+    pub(crate) caveats: Vec<Caveat>,
     /// The length of the fault, for each run in which the row's duration only repeats it.
     pub(super) fault_lengths_ms: Vec<f64>,
     /// The calls behind a share, by seed.
