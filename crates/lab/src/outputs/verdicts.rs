@@ -142,10 +142,34 @@ fn format_status(experiment: &Experiment, conclusion: &Conclusion) -> String {
     let Experiment { calls, faults, .. } = experiment;
     let seconds = experiment.ended_us / 1_000_000;
     let status = conclusion.status;
-    let text = format!(
-        "{status}: {}, {} in {seconds} s\n",
-        count(calls.len(), "call", "calls"),
-        count(faults.len(), "fault", "faults")
-    );
+    let mut call_count = count(calls.len(), "call", "calls");
+    // The checks cover the calls of a script beside the application, but the metrics do not.
+    if experiment.has_application() && !experiment.script.is_empty() {
+        let own = calls.iter().filter(|call| experiment.is_by_application(call)).count();
+        call_count += &format!(" ({own} by the application)");
+    }
+
+    let text = format!("{status}: {call_count}, {} in {seconds} s\n", count(faults.len(), "fault", "faults"));
     text + &fold(&conclusion.format_reasons())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::experiment::{PROGRAM_CLIENT_PREFIX, ScriptStep};
+    use crate::measure::metrics::tests::run_with;
+
+    /// Catches a status line whose count of calls seems to contradict the metrics, which omit a script's calls.
+    #[test]
+    fn the_status_tells_an_applications_calls_from_a_scripts() {
+        let mut run = run_with("20 30 Encrypt");
+        run.clients = vec!["script".to_owned(), format!("{PROGRAM_CLIENT_PREFIX}1")];
+        run.script.push(ScriptStep::default());
+        for (client, call) in run.calls.iter_mut().enumerate() {
+            call.client = client;
+        }
+
+        let status = format_status(&run, &run.conclusion());
+        assert!(status.contains(": 2 calls (1 by the application), 0 faults"), "{status}");
+    }
 }
