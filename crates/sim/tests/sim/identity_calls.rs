@@ -88,3 +88,19 @@ fn a_missing_member_stops_the_script() {
     let (verdict, _) = record(scripted(seed, &format!("{ROLE}\nus-east-1 GetRole RoleName=$role.Nmae"), ""));
     assert!(verdict.status == Status::Failed && verdict.findings[0].message.contains("has no Nmae"), "{verdict}");
 }
+
+/// Catches a `finally` line that ends at a first denial, although lagging reads allow the call again afterward.
+#[test]
+fn a_final_result_follows_the_last_other_one() {
+    let script = "
+        key = us-east-1 CreateKey
+        settle
+        us-east-1 DisableKey KeyId=$key
+        within 1m: finally us-east-1 Encrypt KeyId=$key Plaintext=a => DisabledException
+        repeat 50
+          us-east-1 Encrypt KeyId=$key Plaintext=a => DisabledException
+        end";
+    for seed in 1..=3 {
+        scripted(seed, script, "propagation_delay = '5s'").pass();
+    }
+}
