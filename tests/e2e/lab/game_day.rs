@@ -13,8 +13,10 @@ use crate::lab::run::{CREATE_KEY, run_scenario};
 const SCENARIO: &str = "title = 'game day'\nminutes = 0.05\nprogram_limit = '100ms'\n\
     [topology]\nregions = 1\n[[workload]]\nkind = 'counters'\nclients = 1\n";
 
-/// The last fault is still active at the exit, and the last command fails.
-const COMMANDS: &str = "sleep 4\nkeyrum fault kill us-east-1\nfalse\n";
+/// The clients meet the first fault, which a pass needs. They may miss the last one, which is still active at the exit.
+/// The last command fails.
+const COMMANDS: &str =
+    "keyrum fault kill us-east-1/follower\nsleep 4\nkeyrum fault heal\nkeyrum fault kill us-east-1\nfalse\n";
 
 /// Catches a shell that is timed out or judged like an application, a game day without clients or without its last fault,
 /// and a report that is not written or that overwrites an earlier one.
@@ -34,7 +36,7 @@ fn a_shell_gets_the_checked_history_and_the_report() {
     let read = |name: &str| std::fs::read_to_string(path(name)).unwrap();
     let experiment: Experiment = serde_json::from_str(&read("game-day-2.json")).unwrap();
     let faults = Vec::from_iter(experiment.faults.iter().map(|fault| &fault.description));
-    assert!(faults.len() == 1 && faults.iter().all(|fault| fault.ends_with("by the user")), "{faults:?}");
+    assert!(faults.len() == 2 && faults.iter().all(|fault| fault.ends_with("by the user")), "{faults:?}");
     assert!(experiment.check_results.iter().any(|result| result.checker == "durable"), "{}", combined_output(&output));
     assert!(read("game-day-2.html").contains("by the user"));
     assert_eq!(read("game-day.html"), "earlier");
