@@ -180,7 +180,7 @@ pub const TOPICS: &[(&str, &[Entry])] = &[
             sweep!("region-outage", ["values.down=1s,5s"]),
             sweep!("brown-out", ["values.timeout=7s,300ms", "values.attempts=1,3", "values.fallback=none,eu-west-1"]),
             sweep!("replication-lag", ["round_trip_ms=0,80,320"]),
-            sweep!("read-modes", ["fault.for=2s,5s,10s", "reads=linearizable,lease,local"]),
+            sweep!("read-modes", ["fault.for=2s,10s", "reads=linearizable,lease,local"]),
             sweep!("election-timeout", ["election_timeout=300ms,700ms,1500ms", "node_round_trip_ms=0,100"]),
             sweep!("primary-moves", ["round_trip_ms=0,80,320", "loss=0,0.2"]),
         ],
